@@ -14,7 +14,8 @@ A node loads a file with the directive `extension shop.py`. The page "Your first
 documentation begins here; `node/extensions/README.md` has all the details.
 """
 
-from ..node.core import add_bits, has_bits, hash32, hash64
+from ..node.core import HashValue, add_bits, has_bits, hash32, hash64
+from ..node.core import float_of as parse_float
 from ..node.errors import wrong_arity
 from ..node.extensions.execution import Call, Error, Key, PartialError
 from ..node.extensions.interface import (
@@ -50,7 +51,7 @@ from ..node.resp.encoder import Distinct, Encoded, Status
 from ..node.sources.declaring import source
 from ..node.values.glob import compile_glob
 from ..node.values.modules import Value, size_of
-from ..node.values.numbers import parse_float, parse_integer, parse_unsigned
+from ..node.values.numbers import parse_integer, parse_unsigned
 
 __all__ = [
     "OK",
@@ -59,6 +60,7 @@ __all__ = [
     "Distinct",
     "Encoded",
     "Error",
+    "HashValue",
     "Key",
     "Maybe",
     "PartialError",

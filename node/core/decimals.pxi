@@ -90,6 +90,11 @@ cdef bint read_double(Word word, double *number) except -1:
     return True
 
 
+def float_of(bytes text not None):
+    cdef double number = 0
+    return number if read_double(word_in(text), &number) else None
+
+
 cdef Decimal decimal_of(double value) noexcept:
     """The shortest decimal that reads back as a positive number with a fraction, at least 2**-10.
 

@@ -272,11 +272,11 @@ cdef class Loop(Answers):
     cdef int _hand_on(self) except -1:
         """Pass the changes on: before Python adds any, and before replies are sent."""
         cdef bytes data
-        if self.changes.size:
+        if self.changes.size or self.has_touched:
             # Only those who make writes safe have tasks for them.
             self.has_called = self.has_called or self.held is not None
             data = PyBytes_FromStringAndSize(self.changes.at, self.changes.size)
-            self.changes.size = 0
+            self.changes.size, self.has_touched = 0, False
             writers, self.writers = self.writers, []
             had_strays = self.effects.has_strays
             self.owner.on_changes(writers, self.changed, data)

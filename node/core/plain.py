@@ -7,6 +7,7 @@ so all of them take the path through `RequestRunner`, which does the same as the
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Protocol
 
+from ..values.numbers import parse_float as float_of
 from .plain_hashes import HashValue
 from .plain_held import HeldReplies
 from .plain_lists import ListValue, add_listpack, list_nodes
@@ -53,6 +54,7 @@ __all__ = [
     "decode_texts",
     "difference",
     "encode_elements",
+    "float_of",
     "has_bits",
     "hash32",
     "hash64",

@@ -55,6 +55,10 @@ cdef inline bint is_foreign(Store store, Word *key) noexcept:
             and not isinstance(<object>reference_of(entry).value, Collection))
 
 
+cdef inline bint has_one_key(Executable command) noexcept:
+    return command.first_key == command.last_key == 1
+
+
 cdef class Requests:
     """The current request: its words, its command, and what its slots mean for it."""
 
@@ -63,6 +67,8 @@ cdef class Requests:
     # Three counters for each slot, or None.
     cdef bytearray slot_use
     cdef Signals effects
+    # Whether `_note_change` has added keys that no transaction or script will deliver.
+    cdef bint has_touched
     cdef Name names[NAMES]
     cdef list commands
     cdef Word words[WORDS_MAX]
@@ -238,11 +244,19 @@ cdef class Requests:
             return True
         while 0 < index <= last and index < count:
             if (self.effects.marks[slot_of(self.words[index].at, self.words[index].size)]
-                    or self._has_prefix(&self.words[index])
+                    or (not has_one_key(command) and self._has_prefix(&self.words[index]))
                     or (self.effects.marks_values and is_foreign(store, &self.words[index]))):
                 return True
             index += step
         return False
+
+    cdef int _note_change(self, Store store, Executable command) except -1:
+        """After a change: record the key of the request, if it has only one, which is watched."""
+        if has_one_key(command) and self._has_prefix(&self.words[1]):
+            self.effects.touched[store.index, object_of(&self.words[1])] = None
+            self.effects.pending = True
+            self.has_touched = self.has_touched or not self.effects.depth
+        return 0
 
     cdef inline bint _has_prefix(self, Word *key) noexcept:
         cdef size_t size

@@ -92,6 +92,7 @@ cdef Outcome run_in_core(Loop loop, Store store, Name *found, int count) except 
             store.hits, store.misses = hits, misses
             return FOR_PYTHON
         reply_failure(loop, found, count)
+        loop._note_change(store, <Executable>found.command)
         return CHANGED
     if store.effects.dirty == dirty and not loop.call.has_others:
         # Without a reply, the command has to wait, or needs Python for something else.
@@ -99,6 +100,8 @@ cdef Outcome run_in_core(Loop loop, Store store, Name *found, int count) except 
             store.hits, store.misses = hits, misses
             return FOR_PYTHON
         return READ
+    if store.effects.wants_events and store.effects.dirty != dirty:
+        loop._note_change(store, <Executable>found.command)
     if loop.call.has_others:
         if store.effects.is_fed:
             add(&loop.changes, loop.call.others.at, loop.call.others.size)

@@ -20,10 +20,11 @@ cdef class Signals:
     cdef public int depth, audience
     cdef uint32_t marks[SLOT_COUNT]
     cdef public tuple prefixes
+    cdef readonly dict touched
     cdef public bint marks_values
 
     def __cinit__(self, *args, **options):
-        self.audience, self.prefixes = 3, ()
+        self.audience, self.prefixes, self.touched = 3, (), {}
 
     def mark(self, uint32_t slot, int more):
         self.marks[slot % SLOT_COUNT] += more

@@ -69,6 +69,7 @@ class Signals:
         "observed",
         "pending",
         "prefixes",
+        "touched",
         "wants_all",
         "wants_events",
         "wants_misses",
@@ -85,9 +86,12 @@ class Signals:
         #: Whether any needs the effects of all commands. For the others, encoded commands, and the
         #: changes in marked slots, are enough.
         self.wants_all = False
-        #: Keys that begin with one of these count as marked, like those in a marked slot.
+        #: Changed keys that were not delivered yet, with their databases.
+        self.touched: dict[tuple[int, bytes], None] = {}
+        #: Changes of keys that begin with one of these get there. The compiled core records no
+        #: events for them, and delivers those of several requests together.
         self.prefixes: tuple[bytes, ...] = ()
-        #: Whether keys with values of extensions do so, too. Only Python can store such values.
+        #: Whether keys with values of extensions count as marked. Only Python can store these.
         self.marks_values = False
         #: Whether anything was recorded and not delivered yet.
         self.pending = False

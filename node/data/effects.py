@@ -128,7 +128,6 @@ class Effects(Signals):
         "_flushed",
         "_instead",
         "_takers",
-        "_touched",
         "consumers",
         "on_missed_delete",
         "on_touch",
@@ -149,7 +148,6 @@ class Effects(Signals):
         self.consumers: list[EffectConsumer] = []
         self._commands: list[Propagated] = []
         self._events: list[_Event] = []
-        self._touched: dict[tuple[int, bytes], None] = {}
         self._flushed: list[int] = []
         self._instead: list[Propagated] | None = None
         #: `on_run` of all consumers that have it.
@@ -191,16 +189,11 @@ class Effects(Signals):
         if not self.wants_events:
             return
         self.pending = True
-        self._touched[(database, key)] = None
+        self.touched[(database, key)] = None
         if self.on_touch is not None:
             self.on_touch(key)
         if event:
             self._events.append((kind, event, key, database, ()))
-
-    @property
-    def untold_keys(self) -> list[tuple[int, bytes]]:
-        """The keys that have changed in a transaction or script that is still running."""
-        return [*self._touched]
 
     def record_event(self, database: int, key: bytes, kind: str, event: bytes) -> None:
         """Record an event that didn't change a value."""
@@ -265,7 +258,7 @@ class Effects(Signals):
             return None
         self.pending = False
         commands, events = self._commands, self._events
-        touched, flushed = self._touched, self._flushed
+        touched, flushed = self.touched, self._flushed
         if not (commands or events or touched or flushed):
             return None
         batch = EffectBatch(

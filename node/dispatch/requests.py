@@ -314,7 +314,11 @@ class RequestRunner:
         return self._gate.heard(session, reply)
 
     def on_changes(self, sessions: list[Session], database: Database, encoded: bytes) -> None:
-        """Propagate commands of these clients that have run in the core."""
-        self._effects.hand_on(database.index, encoded)
+        """Propagate commands of these clients that have run in the core, and report their keys."""
+        effects = self._effects
+        if encoded:
+            effects.hand_on(database.index, encoded)
         for session in sessions:
-            session.written_offset = self._effects.stream_offset
+            session.written_offset = effects.stream_offset
+        if effects.touched:
+            effects.deliver(is_one=False)

@@ -3,14 +3,19 @@
     @watches("product:*")
     def index(change: Change) -> None: ...
 
-They are called after each command and transaction, before its client gets the reply. When the
-whole data may have changed (FLUSHALL, a load, a copy from the primary), they first hear of a change
-without a key, and then of each key that there is.
+They are called before any client gets a reply that shows the change; of several changes of a key in
+a transaction or pipeline, they may only hear the last one. When the whole data may have changed
+(FLUSHALL, a load, a copy from the primary), they first hear of a change without a key, and then of
+each key that there is.
+
+A kept value with `prefixes` gets many keys at once, which is much faster: see `KeyIndex`.
 """
 
 import re
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from typing import Any, Final, NamedTuple, TypeVar
+from itertools import groupby, islice
+from operator import itemgetter
+from typing import Any, Final, NamedTuple, Protocol, TypeVar
 
 from ..core import HashValue, ListValue, SetValue, ZSetValue
 from ..data.database import Database
@@ -35,8 +40,6 @@ class Change(NamedTuple):
     kept: Mapping[bytes, Kept]
     #: What extensions remember about the database.
     notes: dict[Any, Any]
-    #: Like `timer` for commands.
-    timer: Callable[[], int]
 
     @property
     def value(self) -> Any:
@@ -47,8 +50,17 @@ class Change(NamedTuple):
         return plain(self.stored)
 
 
+class KeyIndex(Protocol):
+    """A kept value that follows keys. It needs a function with `@watches()` that empties it."""
+
+    prefixes: tuple[bytes, ...]
+
+    def update(self, values: Mapping[bytes, Any], timer: Callable[[], int]) -> None:
+        """Keys have these values now, as they are stored, or None; `timer` is as for commands."""
+
+
 class _Watch(NamedTuple):
-    #: None: all keys that the node reports.
+    #: None: any key, if it asks for values; else none.
     matches: Matcher | None
     function: Callable[[Change], None]
     #: What all keys that match begin with.
@@ -56,9 +68,16 @@ class _Watch(NamedTuple):
     #: Whether it asks for the keys with values of a class instead.
     is_about_values: bool
 
+    @property
+    def has_keys(self) -> bool:
+        return self.matches is not None or self.is_about_values
+
 
 F = TypeVar("F", bound=Callable[[Change], None])
 _WATCHES: Final[list[_Watch]] = []
+_DATABASE: Final = itemgetter(0)
+#: So many of all keys are reported together.
+_PORTION: Final = 256
 _FAMILIES: Final = f"{__package__}.families."
 #: Import the extensions of these commands, if that has not happened yet.
 IMPORTERS: Final[dict[bytes, Callable[[], object]]] = {}
@@ -67,7 +86,7 @@ IMPORTERS: Final[dict[bytes, Callable[[], object]]] = {}
 def watches(pattern: str | type[Value] | None = None) -> Callable[[F], F]:
     """Call the function for each change of a key that matches. It must take less than 0.1 ms.
 
-    Without a pattern, it hears at least of the keys that begin with the `prefixes` of a kept value.
+    Without a pattern, it only hears of changes without a key.
     With a class, it hears at least of those that have such a value, or had one until this change.
     """
     text = pattern.encode() if isinstance(pattern, str) else b""
@@ -114,6 +133,8 @@ class Watchers:
         loading.listeners.append(self._on_loaded)
         #: Those that have heard of all keys of this node.
         self._watches: list[_Watch] = []
+        #: Those of them that hear of single keys.
+        self._of_keys: list[_Watch] = []
         # Built-in families begin when the node uses them; another one in this process may do so.
         if any(not each.function.__module__.startswith(_FAMILIES) for each in _WATCHES):
             self.attach()
@@ -123,6 +144,7 @@ class Watchers:
         new = [each for each in _WATCHES if each not in self._watches]
         if new:
             self._watches += new
+            self._of_keys += [each for each in new if each.has_keys]
             self._keyspace.effects.add_consumer(self)
             self._report_all(new, self._keyspace.existing())
 
@@ -151,29 +173,47 @@ class Watchers:
     def catch_up(self) -> None:
         """Report what a running transaction or script has changed so far; and again at its end."""
         if self._watches and not self._keyspace.clock.is_replaying:
-            self._report_keys(self._keyspace.effects.untold_keys)
+            self._report_keys(tuple(self._keyspace.effects.touched))
 
-    def _report_keys(self, keys: Iterable[tuple[int, bytes]]) -> None:
+    def _report_keys(self, places: Sequence[tuple[int, bytes]]) -> None:
         keyspace = self._keyspace
-        for index, key in keys:
-            if keyspace.effects.marks_values or key.startswith(keyspace.effects.prefixes):
-                database = keyspace.database(index)
-                is_dead = database.lifetime_count and not database.lives(key)
-                value = None if is_dead else database.stored(key)
-                self._report(self._watches, database, key, value)
+        # All keys begin with nothing.
+        prefixes = b"" if keyspace.effects.marks_values else keyspace.effects.prefixes
+        for index, some in groupby(places, _DATABASE):
+            database = keyspace.database(index)
+            values = {key: database.stored(key) for _, key in some if key.startswith(prefixes)}
+            if database.lifetime_count:
+                values.update({key: None for key in values if not database.lives(key)})
+            self._update_indexes(database, values)
+            for key, value in values.items() if self._of_keys else ():
+                self._report(self._of_keys, database, key, value)
 
     def _report_all(self, listeners: Sequence[_Watch], databases: Iterable[Database]) -> None:
+        of_keys = [each for each in listeners if each.has_keys]
         for database in databases:
             self._report(listeners, database, None, None)
-            for key, value in database.living_items():
-                self._report(listeners, database, key, value)
+            items = iter(database.living_items())
+            while values := dict(islice(items, _PORTION)):
+                if len(of_keys) < len(listeners):
+                    self._update_indexes(database, values)
+                for key, value in values.items() if of_keys else ():
+                    self._report(of_keys, database, key, value)
         mark_prefixes(self._keyspace)
+
+    def _update_indexes(self, database: Database, values: Mapping[bytes, Any]) -> None:
+        for name, kept in database.kept.items():
+            prefixes = getattr(kept.value, "prefixes", ())
+            if own := {key: value for key, value in values.items() if key.startswith(prefixes)}:
+                index: KeyIndex = kept.value
+                try:
+                    index.update(own, self._kernel.timer)
+                except Exception as failure:
+                    self._kernel.log.exception(f"{name!r} failed for a changed key", failure)
 
     def _report(
         self, listeners: Sequence[_Watch], database: Database, key: bytes | None, value: Any
     ) -> None:
-        timer = self._kernel.timer
-        change = Change(database.index, key, value, database.kept, database.notes, timer)
+        change = Change(database.index, key, value, database.kept, database.notes)
         for matches, function, _, _ in listeners:
             if matches is not None and key is not None and not matches(key):
                 continue

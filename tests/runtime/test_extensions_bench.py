@@ -17,3 +17,9 @@ def test_each_command_is_measured_beside_another() -> None:
 def test_hset_is_measured_with_and_without_an_index() -> None:
     pytest.importorskip("numpy")
     assert indexing.compare(rounds=1, count=100)[0].name == "HSET with an index beside HSET, P16"
+
+
+def test_reads_are_measured_beside_searches() -> None:
+    pytest.importorskip("numpy")
+    _, reads = indexing.compare_searches(rounds=1, count=100, reads=100)
+    assert reads.second["p99_ms"] > 0

@@ -87,6 +87,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     try:
         require_program("redis-benchmark", "redis-tools")
         comparisons = compare(options.rounds) + indexing.compare(options.rounds)
+        comparisons += indexing.compare_searches(options.rounds)
     except (StartError, CallError, OSError) as failure:
         print(failure, file=sys.stderr)
         return 1

@@ -1,21 +1,29 @@
-"""What an index adds to HSET, for documents with ten words, a tag, a number and a vector."""
+"""What an index adds to HSET, and what searches for vectors cost other clients.
+
+Documents have ten words, a tag, a number and a vector.
+"""
 
 import struct
 from collections.abc import Sequence
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from functools import partial
 from itertools import accumulate
 from random import Random
+from time import perf_counter
 from typing import Final
 
 from ...local.server_process import CLUSTRIO, ServerProcess
 from ...wire import Argument, Caller
-from .measure import Figures, alternate
+from .measure import Figures, alternate, run_load
 from .report import Comparison
+from .report import compare as compare_all
+from .workloads import Goal, Workload
 
 _DIMENSIONS: Final = 128
 _WORD_COUNT: Final = 20_000
 _PIPELINE: Final = 16
+_ADDED_US_MAX: Final = 20
 _FIELDS: Final = "text TEXT tag TAG price NUMERIC"
 _VECTOR: Final = f"vector VECTOR FLAT 6 TYPE FLOAT32 DIM {_DIMENSIONS} DISTANCE_METRIC COSINE"
 #: The words of FT.CREATE for each row.
@@ -41,26 +49,66 @@ def documents(count: int) -> list[list[Argument]]:
     return requests
 
 
-def write(command: Sequence[str], requests: Sequence[Sequence[Argument]], index: str) -> Figures:
-    """Fill a new node, which knows no stems yet."""
-    with ServerProcess(command) as server, closing(Caller(server.port)) as caller:
+def _fill(caller: Caller, requests: Sequence[Sequence[Argument]]) -> None:
+    for start in range(0, len(requests), _PIPELINE):
+        some = requests[start : start + _PIPELINE]
+        caller.send(*some)
+        for _ in some:
+            caller.read()
+
+
+def _write(requests: Sequence[Sequence[Argument]], index: str) -> Figures:
+    with ServerProcess(CLUSTRIO) as server, closing(Caller(server.port)) as caller:
         if index:
             caller.call("FT.CREATE", "i", *index.split())
         before_s = server.cpu_seconds()
-        for start in range(0, len(requests), _PIPELINE):
-            some = requests[start : start + _PIPELINE]
-            caller.send(*some)
-            for _ in some:
-                caller.read()
+        _fill(caller, requests)
+        caller.call("INFO", "search")  # The last documents are added now.
         return {"cpu_us": (server.cpu_seconds() - before_s) / len(requests) * 1e6}
 
 
 def compare(rounds: int, count: int = 20_000) -> list[Comparison]:
-    """Let nodes without an index and with one take the same documents in turn."""
+    """Let new nodes without an index and with one take the same documents in turn."""
     requests = documents(count)
-    turns = [partial(write, CLUSTRIO, requests, index) for index in ("", *_INDEXES.values())]
+    turns = [partial(_write, requests, index) for index in ("", *_INDEXES.values())]
     without, *figures = alternate(turns, rounds)
+    goal = Goal("cpu_us", round(without["cpu_us"] + _ADDED_US_MAX, 1), is_absolute=True)
     return [
-        Comparison(f"HSET with {name} beside HSET, P{_PIPELINE}", (), without, each)
+        Comparison(f"HSET with {name} beside HSET, P{_PIPELINE}", (goal,), without, each)
         for name, each in zip(_INDEXES, figures, strict=True)
     ]
+
+
+def compare_searches(rounds: int, count: int = 100_000, reads: int = 20_000) -> list[Comparison]:
+    """Search for the nearest vectors, and let another client send GETs with and without that."""
+    requests = documents(count)
+    query = ("FT.SEARCH", "i", "*=>[KNN 10 @vector $v]", "PARAMS", 2, "v", requests[0][-1])
+    workload = Workload("GET", ("GET", "key"), 1, 1, reads, ())
+    with ServerProcess(CLUSTRIO, ("--save", "")) as server, closing(Caller(server.port)) as caller:
+        caller.call("FT.CREATE", "i", "SCHEMA", *_VECTOR.split())
+        _fill(caller, requests)
+
+        def search() -> Figures:
+            started_s = perf_counter()
+            caller.call(*query)
+            return {"p50_ms": (perf_counter() - started_s) * 1000}
+
+        def read() -> Figures:
+            return {"p99_ms": run_load(server, workload, 1.0)["p99_ms"]}
+
+        def read_beside_searches() -> Figures:
+            with ThreadPoolExecutor() as pool:
+                reading = pool.submit(read)
+                while not reading.done():
+                    search()
+                return reading.result()
+
+        searches = alternate([search], 10 * rounds)
+        return [
+            compare_all("the nearest 10 vectors", (Goal("p50_ms", 8, is_absolute=True),), searches),
+            Comparison(
+                "GET beside these searches",
+                (Goal("p99_ms", 2),),
+                *alternate([read, read_beside_searches], rounds),
+            ),
+        ]

@@ -26,7 +26,12 @@ Metric = Literal[
     "build_s",
     "wheel_mb",
 ]
-_UNITS: Final[Mapping[Metric, str]] = {"cost_percent": " %", "build_s": " s", "wheel_mb": " MB"}
+_UNITS: Final[Mapping[Metric, str]] = {
+    "cpu_us": " µs",
+    "cost_percent": " %",
+    "build_s": " s",
+    "wheel_mb": " MB",
+}
 
 
 @frozen

@@ -5,21 +5,26 @@ Documents have numbers that are never used again.
 
 from array import array
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Sequence, Set
+from collections.abc import Iterable, Mapping, Sequence, Set
 from itertools import filterfalse
-from math import inf, isnan
+from math import isnan
 from typing import Any, Final, Protocol
 
 from .....extension import parse_float
+from .pacing import Waiting, in_portions
 from .positions import Position, read_position
 from .schema import Field, Schema
 from .words import bytes_of, stem_of, text_of, words_of
 
 #: A longer list of sorted numbers is divided.
-_BUCKET_MAX: Final = 1000
-#: Measured costs: of a document in a column, of a different word or tag, and of one in a document.
+_BUCKET_MAX: Final = 256
+#: No word contains it, since all are in lower case.
+_END: Final = "X"
+#: Measured costs: of a document in a column, of a different word or tag, of a word or number in a
+#: document, and of a tag or coordinate.
 _DOCUMENT_BYTES: Final = 90
 _TERM_BYTES: Final = 300
+_WORD_BYTES: Final = 45
 _RECORD_BYTES: Final = 105
 
 
@@ -34,8 +39,8 @@ class Column(Protocol):
     def parse_json(self, values: Sequence[Any]) -> Any:
         """The same for what a path has found in a JSON document."""
 
-    def add(self, number: int, parsed: Any) -> None:
-        """Add a document."""
+    def add(self, documents: Mapping[int, Any]) -> None:
+        """Add documents, in the order of their numbers."""
 
     def remove(self, number: int) -> None:
         """Remove a document, if it is there."""
@@ -75,9 +80,14 @@ class TextColumn:
     def clear(self) -> None:
         #: How often each word is in which documents.
         self.postings: dict[str, dict[int, int]] = {}
-        self._words: dict[int, Sequence[str]] = {}
+        #: The different words of each document, each followed by `_END`. As objects of their own,
+        #: they would take eight times the memory.
+        self._words: dict[int, str] = {}
         #: The words with the same stem.
         self._families: dict[str, set[str]] = {}
+        #: Those that are not there yet, by their first letter, which their stem has, too. Stems
+        #: take long, and most texts beside vectors are never searched.
+        self._unsorted: dict[str, set[str]] = {}
         self.record_count = 0
 
     @property
@@ -86,7 +96,7 @@ class TextColumn:
 
     def estimate_bytes(self) -> int:
         terms = len(self.postings) + len(self._families)
-        records = _RECORD_BYTES * self.record_count
+        records = _WORD_BYTES * self.record_count
         return _DOCUMENT_BYTES * len(self._words) + _TERM_BYTES * terms + records
 
     def parse(self, value: bytes) -> Sequence[str]:
@@ -100,45 +110,62 @@ class TextColumn:
     def parse_json(self, values: Sequence[Any]) -> Sequence[str]:
         return self.parse(bytes_of("\n".join(texts_in(values))))
 
-    def add(self, number: int, parsed: Sequence[str]) -> None:
-        postings = self.postings
-        different: list[str] = []
-        for word in parsed if self.field.is_indexed else ():
-            posting = postings.get(word)
-            if posting is None:
-                posting = postings[word] = {}
-                if self.field.has_stems:
-                    self._families.setdefault(stem_of(word), set()).add(word)
-            if number in posting:
-                posting[number] += 1
-            else:
-                posting[number] = 1
-                different.append(word)
-        self._words[number] = tuple(different)
-        self.record_count += len(different)
+    def add(self, documents: Mapping[int, Sequence[str]]) -> None:
+        postings, is_indexed = self.postings, self.field.is_indexed
+        for number, words in documents.items():
+            different: list[str] = []
+            for word in words if is_indexed else ():
+                posting = postings.get(word) or self._new_posting(word)
+                if number in posting:
+                    posting[number] += 1
+                else:
+                    posting[number] = 1
+                    different.append(word)
+            self.record_count += len(different)
+            different.append("")
+            self._words[number] = _END.join(different)
+
+    def _new_posting(self, word: str) -> dict[int, int]:
+        if self.field.has_stems:
+            self._unsorted.setdefault(word[:1], set()).add(word)
+        return self.postings.setdefault(word, {})
 
     def remove(self, number: int) -> None:
-        words = self._words.pop(number, ())
+        words = self._words.pop(number, "").split(_END)[:-1]
         self.record_count -= len(words)
         for word in words:
             posting = self.postings[word]
             del posting[number]
             if not posting:
                 del self.postings[word]
-                if self.field.has_stems:
-                    family = self._families[stem_of(word)]
-                    family.discard(word)
-                    if not family:
-                        del self._families[stem_of(word)]
+                if self.field.has_stems and not _take(self._unsorted, word[:1], word):
+                    _take(self._families, stem_of(word), word)
 
     def peak_of(self, number: int) -> int:
         """How often a document has its most frequent word."""
-        words = self._words.get(number, ())
+        words = self._words.get(number, "").split(_END)[:-1]
         return max((self.postings[word][number] for word in words), default=0)
 
-    def related(self, word: str) -> Iterable[str]:
+    def related(self, word: str) -> Waiting[Iterable[str]]:
         """The words with the same stem. The word itself is one of them if the index has it."""
-        return self._families.get(stem_of(word), ()) if self.field.has_stems else ()
+        yield from in_portions([*self._unsorted.get(word[:1], ())], self._sort)
+        return [*self._families.get(stem_of(word), ())]
+
+    def _sort(self, words: Sequence[str]) -> None:
+        for word in words:
+            if _take(self._unsorted, word[:1], word):
+                self._families.setdefault(stem_of(word), set()).add(word)
+
+
+def _take(groups: dict[str, set[str]], name: str, word: str) -> bool:
+    """Remove a word from a group, and an empty group; returns whether it was there."""
+    group = groups.get(name)
+    if group is None or word not in group:
+        return False
+    group.remove(word)
+    if not group:
+        del groups[name]
+    return True
 
 
 class TagColumn:
@@ -162,31 +189,30 @@ class TagColumn:
         records = _RECORD_BYTES * self.record_count
         return _DOCUMENT_BYTES * len(self._tags) + _TERM_BYTES * len(self.postings) + records
 
-    def parse(self, value: bytes) -> Set[str]:
+    def parse(self, value: bytes) -> Sequence[str]:
         return self._divided(text_of(value))
 
-    def parse_json(self, values: Sequence[Any]) -> Set[str]:
-        return set[str]().union(*map(self._divided, texts_in(values)))
+    def parse_json(self, values: Sequence[Any]) -> Sequence[str]:
+        return tuple(set[str]().union(*map(self._divided, texts_in(values))))
 
-    def _divided(self, text: str) -> Set[str]:
+    def _divided(self, text: str) -> Sequence[str]:
         if self._separator is None or self._separator not in text:
-            tags = {self.comparable(text.strip())}
-        else:
-            tags = {*map(self.comparable, map(str.strip, text.split(self._separator)))}
-        if not self.field.has_empty:
-            tags.discard("")
-        return tags
+            tag = self.comparable(text.strip())
+            return (tag,) if tag or self.field.has_empty else ()
+        tags = {*map(self.comparable, map(str.strip, text.split(self._separator)))}
+        return tuple(tags if self.field.has_empty else tags - {""})
 
     def comparable(self, text: str) -> str:
         """A tag as it is compared."""
         return text if self.field.is_case_sensitive else text.lower()
 
-    def add(self, number: int, parsed: Set[str]) -> None:
-        self._tags[number] = tuple(parsed)
-        self.record_count += len(parsed)
-        if self.field.is_indexed:
-            for tag in parsed:
-                self.postings.setdefault(tag, set()).add(number)
+    def add(self, documents: Mapping[int, Sequence[str]]) -> None:
+        self._tags.update(documents)
+        self.record_count += sum(map(len, documents.values()))
+        postings = self.postings
+        for number, tags in documents.items() if self.field.is_indexed else ():
+            for tag in tags:
+                (postings.get(tag) or postings.setdefault(tag, set())).add(number)
 
     def remove(self, number: int) -> None:
         tags = self._tags.pop(number, ())
@@ -200,18 +226,19 @@ class TagColumn:
 
 
 class SortedNumbers:
-    """Values and their documents, in short sorted lists, so that each change is quick."""
+    """Values and their documents, in short sorted arrays, so that each change is quick."""
 
     def __init__(self) -> None:
         #: Values, and the document of each. A search among pairs would take twice as long, since
         #: they are all over the memory.
-        self._buckets: list[tuple[array[float], list[int]]] = [(array("d"), [])]
-        #: No entry of a bucket is above its limit, and all of the next one are.
-        self._limits: list[tuple[float, float]] = [(inf, inf)]
+        self._buckets: list[tuple[array[float], array[int]]] = [(array("d"), array("q"))]
+        #: The last entry that each bucket but the last one can have: its value, and its document.
+        self._last_values: list[float] = []
+        self._last_numbers: list[int] = []
 
     def add(self, value: float, number: int) -> None:
         """Add a value that the document doesn't have yet. No other one has a higher number."""
-        place = bisect_left(self._limits, (value, number))
+        place = bisect_right(self._last_values, value)
         values, numbers = self._buckets[place]
         spot = bisect_right(values, value)
         values.insert(spot, value)
@@ -219,27 +246,32 @@ class SortedNumbers:
         if len(numbers) > _BUCKET_MAX:
             half = len(numbers) // 2
             self._buckets.insert(place, (values[:half], numbers[:half]))
-            self._limits.insert(place, (values[half - 1], numbers[half - 1]))
+            self._last_values.insert(place, values[half - 1])
+            self._last_numbers.insert(place, numbers[half - 1])
             del values[:half], numbers[:half]
 
     def remove(self, value: float, number: int) -> None:
-        place = bisect_left(self._limits, (value, number))
+        place = _place_of(value, number, self._last_values, self._last_numbers)
         values, numbers = self._buckets[place]
-        spot = bisect_left(numbers, number, bisect_left(values, value), bisect_right(values, value))
+        spot = _place_of(value, number, values, numbers)
         del values[spot], numbers[spot]
-        if not numbers and place + 1 < len(self._limits):
-            del self._buckets[place], self._limits[place]
+        if not numbers and place < len(self._last_values):
+            del self._buckets[place], self._last_values[place], self._last_numbers[place]
 
     def between(self, low: float, high: float, *, above: bool, below: bool) -> Set[int]:
         """The documents with a value in this range; `above` and `below` exclude its ends."""
-        first = bisect_left(self._limits, (low, inf if above else -1))
-        last = bisect_left(self._limits, (high, -1 if below else inf))
         start_of = bisect_right if above else bisect_left
         end_of = bisect_left if below else bisect_right
+        first, last = start_of(self._last_values, low), end_of(self._last_values, high)
         found: set[int] = set()
         for values, numbers in self._buckets[first : last + 1]:
             found.update(numbers[start_of(values, low) : end_of(values, high)])
         return found
+
+
+def _place_of(value: float, number: int, values: Sequence[float], numbers: Sequence[int]) -> int:
+    """Where an entry is or belongs among others, which are sorted by values and then by numbers."""
+    return bisect_left(numbers, number, bisect_left(values, value), bisect_right(values, value))
 
 
 class NumberColumn:
@@ -258,7 +290,7 @@ class NumberColumn:
         return self.numbers.keys()
 
     def estimate_bytes(self) -> int:
-        return (_DOCUMENT_BYTES + _RECORD_BYTES) * len(self.numbers)
+        return (_DOCUMENT_BYTES + _WORD_BYTES) * len(self.numbers)
 
     def parse(self, value: bytes) -> Sequence[float]:
         number = parse_float(value)
@@ -276,10 +308,10 @@ class NumberColumn:
                     raise ValueError("this is no number")
         return [*dict.fromkeys(found)]
 
-    def add(self, number: int, parsed: Sequence[float]) -> None:
-        self.numbers[number] = parsed
-        if self.field.is_indexed:
-            for each in parsed:
+    def add(self, documents: Mapping[int, Sequence[float]]) -> None:
+        self.numbers.update(documents)
+        for number, values in documents.items() if self.field.is_indexed else ():
+            for each in values:
                 self.sorted.add(each, number)
 
     def remove(self, number: int) -> None:
@@ -315,10 +347,11 @@ class PositionColumn:
     def _indexed(self, positions: Sequence[Position]) -> Set[float]:
         return {latitude for _, latitude in positions if self.field.is_indexed}
 
-    def add(self, number: int, parsed: Sequence[Position]) -> None:
-        self.positions[number] = parsed
-        for latitude in self._indexed(parsed):
-            self.latitudes.add(latitude, number)
+    def add(self, documents: Mapping[int, Sequence[Position]]) -> None:
+        self.positions.update(documents)
+        for number, positions in documents.items():
+            for latitude in self._indexed(positions):
+                self.latitudes.add(latitude, number)
 
     def remove(self, number: int) -> None:
         for latitude in self._indexed(self.positions.pop(number, ())):

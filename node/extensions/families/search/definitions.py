@@ -4,6 +4,8 @@ from collections import Counter
 from collections.abc import Mapping, Sequence
 from typing import Any, Final
 
+from attrs import evolve
+
 from .....extension import (
     OK,
     Call,
@@ -31,6 +33,7 @@ from .schema import Field, Words, read_schema, with_fields
 from .sharing import (
     CHANGERS,
     IDENTITY,
+    NAME,
     READERS,
     SCHEMA,
     Shards,
@@ -38,6 +41,7 @@ from .sharing import (
     all_names,
     change,
     check_rights,
+    extent_of,
     identity_of,
     new_identity,
     note_dropped,
@@ -48,26 +52,14 @@ from .vectors import VectorColumn, numpy
 from .words import bytes_of
 
 _UNKNOWN: Final = "Unknown Index name"
+#: Instead of the identity of an alias.
+_ANY: Final = b"*"
 _MB: Final = 1024 * 1024
 
 
 @watches()
-def on_change(change: Change) -> None:
-    """Update the indexes of the database."""
-    key = change.key
-    if key is None:
-        _start_over(change)
-        return
-    for each in change.kept.values():
-        index = each.value
-        if type(index) is Index and key.startswith(index.prefixes):
-            started_ns = change.timer()
-            index.update(key, change.value)
-            index.updates.add(change.timer() - started_ns)
-
-
-def _start_over(change: Change) -> None:
-    """Empty the indexes; all keys are reported afterwards."""
+def start_over(change: Change) -> None:
+    """Empty the indexes; they get all keys afterwards."""
     close_all(change.notes)
     for name, each in change.kept.items():
         if isinstance(each.value, Index):
@@ -89,12 +81,17 @@ def _create(words: Sequence[bytes]) -> Waiting[bool]:
     schema = read_schema([*rest.rest()])
     if any(field.vector for field in schema.fields):
         yield work(numpy)
-    if INDEX + name in kept() or identity in own_dropped():
+    definition, old = (b"_FT.CHANGE", b"CREATE", *words), kept().get(INDEX + name)
+    if identity in own_dropped() or not (
+        old is None
+        # This node has missed an FT.ALTER.
+        or (identity_of(name) == identity and extent_of(definition) > extent_of(old.command))
+    ):
         return False
     index = Index(name, schema)
-    if not schema.skips_scan:
+    if old is not None or not schema.skips_scan:
         index.scan()
-    keep(INDEX + name, (b"_FT.CHANGE", b"CREATE", *words), index)
+    keep(INDEX + name, definition, index)
     return True
 
 
@@ -141,7 +138,7 @@ def _drop(words: Sequence[bytes]) -> Waiting[bool]:
         return False
     for each, thing in [*kept().items()]:
         if each.startswith(ALIAS) and thing.command[-1] == name:
-            forget(each, (b"_FT.CHANGE", b"UNALIAS", each.removeprefix(ALIAS)))
+            yield from _delete_alias(thing.command[IDENTITY:SCHEMA])
     close_all(notes(), name)
     forget(INDEX + name, (b"_FT.CHANGE", b"DROP", identity, name))
     return True
@@ -169,17 +166,20 @@ def delete_document(call: Call, name: bytes, key: bytes, has_document: bool = Fa
 
 
 def _alter(words: Sequence[bytes]) -> Waiting[bool]:
-    index = maybe_find(words[0])
+    name, *added = words
+    index = maybe_find(name)
     if index is None:
         return False
-    schema = with_fields(index.schema, Words(words[1:]))
-    if any(field.vector for field in schema.fields):
+    fields = with_fields(evolve(index.schema, fields=()), Words(added)).fields
+    if any(field.vector for field in fields):
         yield work(numpy)
-    definition = (*kept()[INDEX + index.name].command, *words[1:])
-    changed = Index(index.name, schema)
+        index = find(name)
+    if is_clustered() and all(field in index.schema.fields for field in fields):
+        return True  # A search has passed them on already.
+    changed = Index(index.name, with_fields(index.schema, Words(added)))
     changed.scan()
-    change = (b"_FT.CHANGE", b"ALTER", *words)
-    keep(INDEX + index.name, definition, changed, change=change)
+    definition = (*kept()[INDEX + index.name].command, *added)
+    keep(INDEX + index.name, definition, changed, change=(b"_FT.CHANGE", b"ALTER", *words))
     return True
 
 
@@ -190,8 +190,10 @@ def alter(name: bytes, *words: bytes):  # type: ignore[no-untyped-def]
     rest.skips(b"SKIPINITIALSCAN")  # All keys are indexed again, for the new fields, too.
     if not (rest.skips(b"SCHEMA") and rest.skips(b"ADD")):
         raise Error("ALTER must be followed by SCHEMA ADD", "")
-    yield from agree_on(Shards(), name)
-    if not (yield from change(b"ALTER", name, *rest.rest())):
+    added = [*rest.rest()]
+    answers = yield from read_everywhere(b"COUNT", name, missing=_UNKNOWN)
+    with_fields(read_schema(answers[0][0][2:]), Words(added))
+    if not (yield from change(b"ALTER", name, *added)):
         raise Error(_UNKNOWN, "")
     yield from _complete(name)
     return OK
@@ -201,44 +203,49 @@ def alter(name: bytes, *words: bytes):  # type: ignore[no-untyped-def]
 
 
 def _set_alias(words: Sequence[bytes]) -> Waiting[bool]:
-    yield from ()
-    alias, name = words
-    index = find(name)
-    place = ALIAS + alias
-    if place in kept() and kept()[place].command[-1] == index.name:
+    rest = Words(words)
+    identity, alias, index = rest.take("ALIAS"), rest.take("ALIAS"), find(rest.take("ALIAS"))
+    old = kept().get(ALIAS + alias)
+    if identity in own_dropped() or (old is not None and old.command[IDENTITY] == identity):
         return False
-    keep(place, (b"_FT.CHANGE", b"ALIAS", alias, index.name), None)
+    yield from _delete_alias((_ANY, alias))
+    keep(ALIAS + alias, (b"_FT.CHANGE", b"ALIAS", identity, alias, index.name), None)
     return True
 
 
 def _delete_alias(words: Sequence[bytes]) -> Waiting[bool]:
-    yield from ()
-    if ALIAS + words[0] not in kept():
+    rest = Words(words)
+    identity, alias = rest.take("UNALIAS"), rest.take("UNALIAS")
+    old = kept().get(ALIAS + alias)
+    if old is None or identity not in (_ANY, old.command[IDENTITY]):
         return False
-    forget(ALIAS + words[0], (b"_FT.CHANGE", b"UNALIAS", *words))
+    if is_clustered():
+        yield from note_dropped(old.command[IDENTITY:NAME])
+    forget(ALIAS + alias, (b"_FT.CHANGE", b"UNALIAS", identity, alias))
     return True
 
 
 @command("FT.ALIASADD alias index", "write denyoom")
 def add_alias(alias: bytes, name: bytes):  # type: ignore[no-untyped-def]
     """Give an index another name."""
+    yield from agree_on(Shards(), alias)
     if ALIAS + alias in kept():
         raise Error("Alias already exists", "")
-    yield from change(b"ALIAS", alias, name)
-    return OK
+    return (yield from update_alias(alias, name))
 
 
 @command("FT.ALIASUPDATE alias index", "write denyoom")
 def update_alias(alias: bytes, name: bytes):  # type: ignore[no-untyped-def]
     """Give an index another name, which may have been that of a different one."""
-    yield from change(b"ALIAS", alias, name)
+    yield from agree_on(Shards(), name)
+    yield from change(b"ALIAS", new_identity(), alias, name)
     return OK
 
 
 @command("FT.ALIASDEL alias", "write")
 def delete_alias(alias: bytes):  # type: ignore[no-untyped-def]
     """Delete another name of an index."""
-    if not (yield from change(b"UNALIAS", alias)):
+    if not (yield from change(b"UNALIAS", _ANY, alias)):
         raise Error("Alias does not exist", "")
     return OK
 

@@ -1,22 +1,27 @@
 """An index: the documents of one node, field by field."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from typing import Any, Final, TypeGuard
 
 from attrs import define
 
-from .....extension import Error, kept, key_names, timer, value_of
+from .....extension import Error, HashValue, kept, key_names, timer, value_of
 from ..json.documents import Document
 from ..json.paths import Path, read_path
 from ..json.texts import write
 from .columns import Column, NumberColumn, PositionColumn, TagColumn, TextColumn, texts_in
-from .pacing import Waiting, in_portions
+from .pacing import T, Waiting, in_portions
 from .schema import Field, Schema
 from .vectors import VectorColumn
 from .words import bytes_of, shown
 
 #: The measured cost of a document with a short key, without its fields.
 _DOCUMENT_BYTES: Final = 220
+#: Up to so many values are added together, unless a query comes first. That is faster than adding
+#: each between two requests, and a key that changes often is added once.
+_FRESH_MAX: Final = 64
+#: About so long, this may take.
+_FRESH_NS: Final = 800_000
 _COLUMNS: Final[Mapping[bytes, Callable[[Field], Column]]] = {
     b"TAG": TagColumn,
     b"NUMERIC": NumberColumn,
@@ -36,8 +41,8 @@ class Usage:
     count: int = 0
     nanoseconds: int = 0
 
-    def add(self, nanoseconds: int) -> None:
-        self.count += 1
+    def add(self, nanoseconds: int, count: int = 1) -> None:
+        self.count += count
         self.nanoseconds += nanoseconds
 
 
@@ -72,54 +77,89 @@ class Index:
         self.total_length = 0
         self.version += 1
         self._unread.clear()
+        self._fresh: dict[bytes, Any] = {}
+        self._fresh_max = 0
         for column in self.columns.values():
             column.clear()
 
-    def update(self, key: bytes, value: Any) -> None:
-        """A key has changed; None: it is gone."""
-        self.version += 1
-        number = self.numbers.pop(key, None)
-        if number is not None:
+    def update(self, values: Mapping[bytes, Any], timer: Callable[[], int]) -> None:
+        """Keys have changed; None: it is gone. Their new values count after `catch_up`."""
+        self._timer = timer
+        for key in self.numbers.keys() & values.keys():
+            number = self.numbers.pop(key)
+            self.version += 1
             del self.keys[number]
             self.total_length -= self.lengths.pop(number)
             for column in self.columns.values():
                 column.remove(number)
-        try:
-            found = self._parsed(value)
-        except ValueError:
-            self.failures += 1
-            return
-        if found is None:
-            return
-        self.last_number = number = self.last_number + 1
-        self.numbers[key], self.keys[number] = number, key
-        length = 0
-        for column, parsed in found:
-            column.add(number, parsed)
-            if type(column) is TextColumn:
-                length += len(parsed)
-        self.lengths[number] = length
-        self.total_length += length
+        # Documents are numbered in the order of their last changes.
+        for key in self._fresh.keys() & values.keys():
+            del self._fresh[key]
+        self._fresh.update(values)
+        if len(self._fresh) >= self._fresh_max:
+            self.catch_up()
 
-    def _parsed(self, value: Any) -> list[tuple[Column, Any]] | None:
-        """What to add; None if this is no document of this index. Raises ValueError."""
+    def catch_up(self) -> None:
+        """Add the values that `update` has got."""
+        if not self._fresh:
+            return
+        started_ns, fresh, self._fresh = self._timer(), self._fresh, {}
+        self._add(fresh)
+        taken_ns = max(1, self._timer() - started_ns)
+        self.updates.add(taken_ns, len(fresh))
+        # Their memory is not counted yet, so they must be a small part of all.
+        self._fresh_max = min(_FRESH_MAX, len(fresh) * _FRESH_NS // taken_ns, len(self.keys) // 16)
+
+    def _add(self, values: Mapping[bytes, Any]) -> None:
+        """Add all documents among these values, column by column, which saves most calls."""
         if self.schema.type == b"JSON":
-            if type(value) is not Document:
-                return None
-            content = value.read()
-            return [
-                (column, column.parse_json(values))
-                for name, column in self.columns.items()
-                if (values := self._paths[name].values(content)) not in ([], [None])
-            ]
-        if not is_hash(value):
-            return None
-        found: list[tuple[Column, Any]] = []
-        for column in self.columns.values():
-            text = value.get(column.field.path)
-            if text is not None:
-                found.append((column, column.parse(text)))
-        return found
+            documents = {key: each.read() for key, each in values.items() if type(each) is Document}
+        else:
+            documents = {
+                key: each
+                for key, each in values.items()
+                if type(each) is HashValue or is_hash(each)
+            }
+        try:
+            parsed = [self._parsed(column, documents.values()) for column in self.columns.values()]
+        except ValueError:
+            self.failures += len(documents) == 1
+            for key in documents if len(documents) > 1 else ():
+                self._add({key: values[key]})
+            return
+        numbers = [*range(self.last_number + 1, self.last_number + 1 + len(documents))]
+        self.last_number += len(documents)
+        self.version += 1
+        self.numbers.update(zip(documents, numbers, strict=True))
+        self.keys.update(zip(numbers, documents, strict=True))
+        lengths = [0] * len(numbers)
+        for column, fields in zip(self.columns.values(), parsed, strict=True):
+            pairs = zip(numbers, fields, strict=True)
+            column.add({number: each for number, each in pairs if each is not None})
+            if type(column) is TextColumn:
+                lengths = [n + len(words or ()) for n, words in zip(lengths, fields, strict=True)]
+        self.lengths.update(zip(numbers, lengths, strict=True))
+        self.total_length += sum(lengths)
+
+    def _parsed(self, column: Column, documents: Iterable[Any]) -> list[Any]:
+        """What to add to a column for each document, or None. Raises ValueError."""
+        if self.schema.type == b"JSON":
+            found = map(self._paths[column.field.name].values, documents)
+            return [None if each in ([], [None]) else column.parse_json(each) for each in found]
+        path, parse = column.field.path, column.parse
+        return [None if (text := each.get(path)) is None else parse(text) for each in documents]
+
+    def kept_current(self, query: Waiting[T]) -> Waiting[T]:
+        """Run a query, which sees all changes each time that it goes on."""
+        result: Any = None
+        while True:
+            self.catch_up()
+            try:
+                wish = query.send(result)
+            except StopIteration as end:
+                answer: T = end.value
+                return answer
+            result = yield wish
 
     # --- existing keys ---------------------------------------------------------------------------
 
@@ -129,15 +169,14 @@ class Index:
 
     def complete(self) -> Waiting[None]:
         """Index what `scan` has noted; others are served meanwhile, and may help."""
+        self.catch_up()
         if self._unread:
             yield from in_portions(range(len(self._unread)), lambda some: self._read(len(some)))
 
     def _read(self, count: int) -> None:
-        for _ in range(min(count, len(self._unread))):
-            key, started_ns = self._unread.pop(), timer()
-            if key not in self.numbers:
-                self.update(key, value_of(key))
-                self.updates.add(timer() - started_ns)
+        keys = [self._unread.pop() for _ in range(min(count, len(self._unread)))]
+        self.update({key: value_of(key) for key in keys if key not in self.numbers}, timer)
+        self.catch_up()
 
     # --- figures ---------------------------------------------------------------------------------
 
@@ -165,6 +204,7 @@ class Index:
 
     def figures(self) -> Mapping[str, int]:
         """What INFO says about the part on this node."""
+        self.catch_up()
         return {
             "documents": len(self.keys),
             "memory": self.used_bytes,

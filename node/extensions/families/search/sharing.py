@@ -4,12 +4,14 @@ Each primary has the definitions of all indexes, and indexes its own keys. The c
 send it what it has to do as `_FT.CHANGE` and `_FT.READ`. A node that has missed a definition, since
 it is new or was down, gets it with the next search.
 
-A node can miss the end of an index, too. So each FT.CREATE gives its index an identity, and nodes
-remember those of dropped ones: what one node knows to be dropped is never passed on.
+A node can miss the end of an index or of an alias, too. So each of them has an identity, and nodes
+remember those of dropped ones: what one node knows to be dropped is never passed on. FT.ALTER only
+adds words to a definition, so the longest one is the newest.
 """
 
 from collections.abc import Callable, Collection, Sequence
 from typing import Any, Final
+from zlib import crc32
 
 from .....extension import (
     Error,
@@ -43,7 +45,7 @@ _DROPPED: Final = b"DROPPED"
 #: The name under which the identities of dropped indexes are kept, and how many.
 _DROPPED_NAME: Final = b"ft.dropped"
 _DROPPED_MAX: Final = 1000
-#: The places in the command that creates an index, after `_FT.CHANGE CREATE`.
+#: The places in the command that creates an index or an alias, after `_FT.CHANGE` and a verb.
 IDENTITY, NAME, SCHEMA = 2, 3, 4
 
 READERS: Final[dict[bytes, Reader]] = {}
@@ -74,16 +76,17 @@ def check_rights(prefixes: Sequence[bytes], *, writes: bool = False) -> None:
 
 
 def _read(verb: bytes, name: bytes, words: Sequence[bytes]) -> Waiting[Any]:
-    """The index's prefixes and identity, the number of slots, and the answer; None without it."""
+    """The index's prefixes and version, the number of slots, and the answer; None without it."""
     while (index := maybe_find(name)) is not None:
         check_rights(index.schema.prefixes)
         yield from index.complete()
         slot_count = own_slot_count()
-        answer = yield from READERS[verb](index, words)
+        answer = yield from index.kept_current(READERS[verb](index, words))
         # Somebody may have deleted or replaced the index meanwhile.
         if maybe_find(name) is index:
             slot_count = min(slot_count, own_slot_count())
-            return [[*index.prefixes], identity_of(index.name), slot_count, answer]
+            version = crc32(b" ".join(kept()[INDEX + index.name].command))
+            return [[*index.prefixes], b"%d" % version, slot_count, answer]
     return None
 
 
@@ -120,7 +123,7 @@ def change(verb: bytes, *words: bytes) -> Waiting[bool]:
 
 
 def new_identity() -> bytes:
-    """For a new index; later ones are greater, as far as the clocks agree."""
+    """For a new index or alias; later ones are greater, as far as the clocks agree."""
     return b"%016d-%012x" % (now(), random().getrandbits(48))
 
 
@@ -131,13 +134,13 @@ def identity_of(name: bytes) -> bytes | None:
 
 
 def own_dropped() -> Sequence[bytes]:
-    """The identities of the indexes that were dropped last, as far as this node knows."""
+    """The identities of the indexes and aliases whose end this node has heard of last."""
     thing = kept().get(_DROPPED_NAME)
     return () if thing is None else thing.command[2:]
 
 
 def note_dropped(identities: Sequence[bytes]) -> Waiting[bool]:
-    """Remember that these indexes are gone for good."""
+    """Remember that these indexes or aliases are gone for good."""
     yield from ()
     for name in _own_names():
         if identity_of(name) in identities:
@@ -174,12 +177,18 @@ def all_names() -> Waiting[list[bytes]]:
     return [*dict.fromkeys(name for name, identity in pairs if identity not in dropped)]
 
 
+def extent_of(command: Sequence[bytes]) -> tuple[int, Sequence[bytes]]:
+    """Of the definitions with one identity, all nodes get that for which this is greatest."""
+    return len(command), tuple(command)
+
+
 def _definition(name: bytes) -> list[Sequence[bytes]] | None:
     """The commands that create an index, and the alias by which it was called."""
-    things = kept()
-    commands = [things[ALIAS + name].command] if ALIAS + name in things else []
-    index = maybe_find(name)
-    return None if index is None else [things[INDEX + index.name].command, *commands]
+    things, index = kept(), maybe_find(name)
+    if index is None:
+        return None
+    aliases = [] if index.name == name else [things[ALIAS + name].command]
+    return [things[INDEX + index.name].command, *aliases]
 
 
 def agree_on(shards: Shards, name: bytes) -> Waiting[None]:
@@ -189,15 +198,21 @@ def agree_on(shards: Shards, name: bytes) -> Waiting[None]:
     found = yield from shards.ask("_FT.READ", _DEFINITION, name)
     if all(each == found[0] for each in found):
         return
-    definitions = {each[0][IDENTITY]: each for each in found if each}
+    commands = sorted((each for some in found for each in some or ()), key=extent_of)
+    definitions = {each[IDENTITY]: each for each in commands}
     dropped = yield from _dropped_of(shards, definitions)
-    living = sorted(definitions.keys() - dropped)
-    # While an alias is being changed, it stands for different indexes, and all of them remain.
-    has_winner = len({definitions[each][0][NAME] for each in living}) == 1
-    # If clients have created it at the same time, the last one wins.
-    for identity in sorted(dropped) + (living[:-1] if has_winner else []):
-        yield from shards.ask("_FT.CHANGE", "DROP", identity, definitions[identity][0][NAME])
-    for words in definitions[living[-1]] if has_winner else ():
+    living = [definitions[identity] for identity in sorted(definitions.keys() - dropped)]
+    # If clients have created it at the same time, the last one wins. An index hides an alias.
+    named = [each for each in living if each[NAME] == name]
+    winners = sorted(named, key=lambda each: each[1] == b"CREATE")[-1:]
+    losers = [each for each in named if each[1] == winners[0][1] and each is not winners[0]]
+    if winners and winners[0][1] == b"ALIAS":
+        targets = [each for each in living if each[1] == b"CREATE" and each[NAME] == winners[0][-1]]
+        winners = [targets[-1], *winners] if targets else []
+    for each in [*(definitions[identity] for identity in sorted(dropped)), *losers]:
+        verb = "DROP" if each[1] == b"CREATE" else "UNALIAS"
+        yield from shards.ask("_FT.CHANGE", verb, each[IDENTITY], each[NAME])
+    for words in winners:
         yield from shards.ask(*words)
 
 

@@ -51,8 +51,10 @@ class Word(Node):
         groups = [[(column, text) for column in columns]]
         if self._has_stems(search):
             stem = stem_of(text)
-            related = ((each, word) for each in columns for word in each.related(text))
-            groups.append([pair for pair in related if pair[1] != stem])
+            groups.append([])
+            for column in columns:
+                related = yield from column.related(text)
+                groups[-1] += [(column, word) for word in related if word != stem]
             if stem != text:
                 groups.append([(column, stem) for column in columns])
         self._groups = groups

@@ -7,7 +7,7 @@ A thread compares while the loop goes on changing the rows. That is safe because
 if its document is still there afterwards, the row has not changed.
 """
 
-from collections.abc import Collection, Sequence, Set
+from collections.abc import Collection, Mapping, Sequence, Set
 from functools import cache
 from importlib import import_module
 from itertools import repeat
@@ -23,10 +23,10 @@ from .schema import Field
 _BLOCK: Final = 64
 #: Rows whose exact distances are calculated at once.
 _PORTION: Final = 1024
-#: So many new rows are written and measured together, which is much faster than one by one.
-_FRESH_MAX: Final = 64
 #: With more numbers than this, a comparison is worth a thread.
 _QUICK_NUMBERS_MAX: Final = 500_000
+#: Up to this size, rows get much more room at once. It takes no memory until it is used.
+_SMALL_BYTES: Final = 32 * 1024 * 1024
 #: What a document costs besides its row.
 _PLACE_BYTES: Final = 90
 
@@ -66,8 +66,6 @@ class VectorColumn:
         self._places: dict[int, int] = {}
         self._free: list[int] = []
         self._newest = 0
-        #: The documents whose rows have not been written yet, with their vectors.
-        self._fresh: dict[int, bytes] = {}
 
     @property
     def documents(self) -> Set[int]:
@@ -98,28 +96,27 @@ class VectorColumn:
         with numpy().errstate(all="ignore"):
             return bytes(numpy().array(values[0], self._exact).data)
 
-    def add(self, number: int, parsed: bytes) -> None:
-        self._places[number] = self._free.pop() if self._free else len(self._places)
-        self._fresh[number], self._newest = parsed, number
-        if len(self._fresh) >= _FRESH_MAX:
-            self._write()
+    def add(self, documents: Mapping[int, bytes]) -> None:
+        if not documents:
+            return
+        used = len(self._places) + len(self._free)
+        places = [self._free.pop() for _ in range(min(len(documents), len(self._free)))]
+        places += range(used, used + len(documents) - len(places))
+        self._places.update(zip(documents, places, strict=True))
+        while len(self._places) + len(self._free) > len(self._numbers):
+            factor = 8 if self._rows.nbytes < _SMALL_BYTES else 2
+            self._rows, self._squares, self._numbers = (
+                _enlarged(each, factor) for each in (self._rows, self._squares, self._numbers)
+            )
+        rows = numpy().array(places)
+        self._rows[rows], self._squares[rows] = self._normal(b"".join(documents.values()))
+        self._numbers[rows], self._newest = [*documents], max(documents)
 
     def remove(self, number: int) -> None:
         place = self._places.pop(number, None)
         if place is not None:
             self._free.append(place)
-            if self._fresh.pop(number, None) is None:
-                self._numbers[place] = self._squares[place] = 0
-
-    def _write(self) -> None:
-        while len(self._places) + len(self._free) > len(self._numbers):
-            self._rows, self._squares, self._numbers = map(
-                _doubled, (self._rows, self._squares, self._numbers)
-            )
-        places = numpy().array([*map(self._places.get, self._fresh)])
-        self._rows[places], self._squares[places] = self._normal(b"".join(self._fresh.values()))
-        self._numbers[places] = [*self._fresh]
-        self._fresh.clear()
+            self._numbers[place] = self._squares[place] = 0
 
     def _normal(self, vectors: bytes) -> tuple[Any, Any]:
         """Vectors as they are compared, and their squared lengths."""
@@ -127,8 +124,9 @@ class VectorColumn:
         rows = library.frombuffer(vectors, self._exact).reshape(-1, self.type.dimensions)
         with library.errstate(all="ignore"):
             if self.type.metric == b"COSINE":
-                lengths = library.sqrt(library.einsum("ij,ij->i", rows, rows, dtype="float64"))
-                rows = (rows / library.where(lengths, lengths, 1)[:, None]).astype(self._exact)
+                wide = rows.astype("float64")
+                lengths = library.sqrt(library.einsum("ij,ij->i", wide, wide)).astype(self._exact)
+                rows = rows / library.where(lengths, lengths, 1)[:, None]
             return rows, library.einsum("ij,ij->i", rows, rows)
 
     # --- queries ---------------------------------------------------------------------------------
@@ -142,8 +140,6 @@ class VectorColumn:
                 "",
             )
         library = numpy()
-        if self._fresh:
-            self._write()
         (query,), _ = self._normal(self.parse(blob))
         if among is None:
             used = len(self._places) + len(self._free)
@@ -158,8 +154,8 @@ class VectorColumn:
         return Comparison(rows, squares, places, numbers, self._newest, query, metric)
 
 
-def _doubled(array: Any) -> Any:
-    larger = numpy().zeros((2 * len(array), *array.shape[1:]), array.dtype)
+def _enlarged(array: Any, factor: int) -> Any:
+    larger = numpy().zeros((factor * len(array), *array.shape[1:]), array.dtype)
     larger[: len(array)] = array
     return larger
 
@@ -202,10 +198,10 @@ class Comparison:
         One product with the matrix is several times as fast as exact differences.
         """
         library, query, places = numpy(), self._query, self._places
-        if places is not None and len(places) < len(self._rows) // 8:
+        used = len(self._numbers) if places is None else int(places.max()) + 1
+        if places is not None and len(places) < used // 6:
             products = library.einsum("ij,j->i", self._rows[places], query)
         else:
-            used = len(self._numbers) if places is None else int(places.max()) + 1
             blocks = self._rows[: used + -used % _BLOCK].reshape(-1, _BLOCK, len(query))
             products = (blocks @ query).reshape(-1)
             products = products if places is None else products[places]

@@ -157,6 +157,42 @@ def test_a_new_index_replaces_one_whose_drop_was_missed(shards: list[Shard], is_
     assert shards[0].ask("FT.SEARCH", "i", "@t:{word}", "LIMIT", 0, 0) == [30]
 
 
+def _miss(shards: list[Shard], *words: Word) -> None:
+    """The last node is away during a command."""
+    away = shards.pop()
+    assert shards[0].ask(*words) == "OK"
+    shards.append(away)
+
+
+def test_a_node_that_has_missed_new_fields_gets_them(shards: list[Shard]) -> None:
+    for shard in shards:
+        shard.ask("HSET", f"tagged:{shards.index(shard)}", "tag", "red", "size", 1)
+    _miss(shards, "FT.ALTER", "i", "SCHEMA", "ADD", "tag", "TAG")
+    assert shards[2].ask("FT.SEARCH", "i", "@tag:{red}", "LIMIT", 0, 0) == [3]
+    _miss(shards, "FT.ALTER", "i", "SCHEMA", "ADD", "size", "NUMERIC")
+    again = shards[2].ask("FT.ALTER", "i", "SCHEMA", "ADD", "size", "NUMERIC")
+    assert again == Failure("Duplicate field in schema - size")
+    # A search can be faster than the FT.ALTER that it passes on.
+    assert shards[2].ask("_FT.CHANGE", "ALTER", "i", "size", "NUMERIC") == 1
+    assert shards[0].ask("FT.SEARCH", "i", "@size:[1 1]", "LIMIT", 0, 0) == [3]
+
+
+def test_a_node_that_has_missed_changes_of_an_alias_catches_up(shards: list[Shard]) -> None:
+    search = ("FT.SEARCH", "current", "*", "LIMIT", 0, 0)
+    shards[0].ask("FT.CREATE", "j", "PREFIX", 1, "key:0", "SCHEMA", "t", "TEXT")
+    shards[0].advance(10)  # The clocks don't decide what is newer.
+    shards[0].ask("FT.ALIASADD", "current", "i")
+    shards.append(shards.pop(0))
+    shards[0].advance(1)  # All nodes draw the same numbers.
+    _miss(shards, "FT.ALIASUPDATE", "current", "j")
+    assert [each.ask(*search) for each in shards] == [[10]] * 3
+    _miss(shards, "FT.ALIASDEL", "current")
+    assert shards[2].ask(*search) == Failure("current: no such index")
+    _miss(shards, "FT.ALIASADD", "current", "i")
+    assert shards[2].ask("FT.ALIASADD", "current", "j") == Failure("Alias already exists")
+    assert shards[2].ask(*search) == [30]
+
+
 def test_replicas_and_the_log_know_of_drops(shards: list[Shard]) -> None:
     _miss_the_drop(shards)
     for place in (1, 2):

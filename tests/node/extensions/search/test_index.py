@@ -8,8 +8,8 @@ import pytest
 
 from clustrio.node.extensions import watching
 from clustrio.node.extensions.families.search import columns
-from clustrio.node.extensions.families.search.definitions import on_change
-from clustrio.node.extensions.families.search.stemming import stem
+from clustrio.node.extensions.families.search.definitions import start_over
+from clustrio.node.extensions.families.search.stemming import _EXCEPTIONS, stem
 from clustrio.node.extensions.families.search.words import stem_of
 
 from ...harness import MemoryNode
@@ -20,7 +20,7 @@ _WORDS = ("red", "green", "apple", "dog", "running")
 @pytest.fixture(autouse=True)
 def _only_search_watches(monkeypatch: pytest.MonkeyPatch) -> None:
     """The extensions of other tests would make the core report all keys."""
-    own = [each for each in watching._WATCHES if each.function is on_change]
+    own = [each for each in watching._WATCHES if each.function is start_over]
     monkeypatch.setattr(watching, "_WATCHES", own)
 
 
@@ -115,6 +115,36 @@ def test_only_the_keys_of_indexes_are_watched() -> None:
     assert not effects.prefixes
 
 
+def test_documents_that_wait_to_be_added_are_found() -> None:
+    node = MemoryNode()
+    node.observe(False)
+    node.call("FT.CREATE", "i", "SCHEMA", "t", "TEXT", "n", "NUMERIC")
+    node.send(*(("HSET", number, "t", "old") for number in range(400)))
+    node.send(
+        ("HSET", "twice", "t", "new"),
+        ("HSET", "bad", "t", "new", "n", "none"),
+        ("HSET", "gone", "t", "new"),
+        ("HSET", 7, "t", "new"),
+    )
+    node.send(("DEL", "gone"), ("HSET", "twice", "n", 2))
+    assert b"documents=401," in node.call("INFO", "search")
+    assert b"failures=1," in node.call("INFO", "search")
+    node.call("HSET", "last", "t", "new")
+    assert node.call("FT.SEARCH", "i", "new", "NOCONTENT") == [3, b"7", b"twice", b"last"]
+    assert node.call("FT.SEARCH", "i", "old", "LIMIT", 0, 0) == [399]
+
+
+def test_words_can_go_before_and_after_their_stems_were_needed() -> None:
+    node = MemoryNode()
+    node.call("FT.CREATE", "i", "SCHEMA", "t", "TEXT")
+    for word in ("runs", "running", "run"):
+        node.call("HSET", word, "t", word)
+    for gone, left in (("runs", 2), ("running", 1), ("run", 0)):
+        node.call("DEL", gone)
+        assert node.call("FT.SEARCH", "i", "runs", "LIMIT", 0, 0) == [left]
+    assert b"memory=0," in node.call("INFO", "search")
+
+
 def test_the_empty_key_is_a_document_like_others() -> None:
     node = MemoryNode()
     node.call("FT.CREATE", "i", "SCHEMA", "t", "TEXT")
@@ -126,6 +156,8 @@ def test_stems_are_those_of_snowball() -> None:
     text = "apples running happily nationalization generously skies hopping hoping cried dying"
     expected = "appl run happili nation generous sky hop hope cri die"
     assert " ".join(map(stem, text.split())) == expected
+    # Related words are looked for among those with the same first letter.
+    assert all(word[0] == stem(word)[0] for word in (*_EXCEPTIONS, "yes", "ies", "eed", "aing"))
 
 
 def test_numbers_stay_sorted(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -37,12 +37,12 @@ def test_used_memory_includes_indexes() -> None:
 def test_writes_are_refused_when_an_index_has_taken_the_memory() -> None:
     node = MemoryNode(maxmemory=_LIMIT_BYTES)
     node.call("FT.CREATE", "i", "SCHEMA", "t", "TEXT")
-    replies = [_write(node, number) for number in range(30)]
+    replies = [_write(node, number) for number in range(60)]
     assert isinstance(replies[-1], Failure)
     assert replies[-1].startswith("OOM")
     assert _figure(node, "memory", "used_memory") < 1.1 * _LIMIT_BYTES
     node.call("FT.DROPINDEX", "i")
-    assert _write(node, 30) == 2
+    assert _write(node, 60) == 2
 
 
 @pytest.mark.parametrize("schema", ["t TEXT", _VECTOR])
