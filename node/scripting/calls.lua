@@ -217,7 +217,7 @@ local function loading_hook()
     if count_kb() > MEMORY_KB then check() end
     local running = getinfo(2, 'S')
     if running and running.source == OWN then
-        sethook(loading_hook, '', SOON)
+        sethook(loading_hook, '', soon())
         return
     end
     sethook(loading_hook, '', INTERVAL)

@@ -78,8 +78,13 @@ end
 
 -- Every `INTERVAL` instructions the host may serve others, or end the script. The sandbox itself is
 -- not interrupted. A loop of commands spends most of its time in there: then the hook soon tries
--- again, out of step with the loop.
-local INTERVAL, SOON = 100000, 997
+-- again, after steps that vary, so that no loop can stay in step with it.
+local INTERVAL = 100000
+local dice = 1
+local function soon()
+    dice = (dice * 75 + 74) % 65537
+    return 500 + dice % 1000
+end
 local OWN = getinfo(1, 'S').source
 local is_compiling = false
 local function hook()
@@ -87,7 +92,7 @@ local function hook()
     if count_kb() > MEMORY_KB and not ending then make_room() end
     local running = getinfo(2, 'S')
     if running and running.source == OWN then
-        sethook(hook, '', SOON)
+        sethook(hook, '', soon())
         return
     end
     sethook(hook, '', INTERVAL)

@@ -131,6 +131,20 @@ def test_endless_script_is_killed(script: str) -> None:
     assert node.call("PING") == "PONG"
 
 
+@pytest.mark.parametrize("padding", range(12))
+def test_a_loop_of_commands_of_any_length_is_interrupted(padding: int) -> None:
+    node = MemoryNode()
+    node.observe(False)
+    moments: list[int] = []
+    node.machine.parts[Scripts].running.listeners.append(moments.append)
+    for before in range(6):
+        moments.clear()
+        script = "local a " + "a = 1 " * before
+        script += "for i = 1, 12000 do redis.call('PING') " + "a = 1 " * padding + "end"
+        assert node.call("EVAL", script, 0) is None
+        assert moments
+
+
 def test_an_object_that_got_in_all_the_same_tells_nothing() -> None:
     node = MemoryNode()
     node.call("EVAL", "return 1", 0)
