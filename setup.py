@@ -36,7 +36,8 @@ def translate_commands():
     translation = runpy.run_path("node/core/translation.py")
     modules = {path.stem: path.read_text() for path in Path("node/commands").glob("*.py")}
     text = translation["translated"](modules)
-    text += translation["translated_classes"](Path("node/core/frames.py").read_text())
+    for name in ("frames", "messages"):
+        text += translation["translated_classes"](Path(f"node/core/{name}.py").read_text())
     target = Path("node/core/commands.pxi")
     if not target.exists() or target.read_text() != text:
         target.write_text(text)

@@ -188,7 +188,7 @@ class Machine:
         add(make(Gifts))
         self.parts[Shutdown].join(cluster)
         self.parts[Notifications].join(cluster.publish)
-        self.parts[PubSub].join()
+        self.parts[PubSub].join(cluster.publish)
         self.replication.online_listeners.append(cluster.marks.on_replica_online)
         self.parts[Running].listeners.append(cluster.keep_alive)
         self.ticks += [cluster.trimmer.on_tick, migration.on_tick]

@@ -14,11 +14,13 @@ from ..cluster.cluster import Cluster
 from ..dispatch.registry import Trait, command, since
 from ..dispatch.session import Session
 from ..errors import SYNTAX, CommandError
-from ..resp.encoder import array, bulk, bulk_array
+from ..resp.encoder import array, bulk
 from .arguments import required_slot
-from .scan import parse_scan, scan_database
+from .scan import scan_below
 
 _SLOT_BITS: Final = 14
+#: Beyond all keys of a slot.
+_POSITION_MAX: Final = 1 << 48
 _FINGERPRINT_DIGITS: Final = 8
 _CURSOR: Final = re.compile(rb"([^{}]{1,64})-\{[^}]*\}-([0-9]{1,19})", re.DOTALL)
 
@@ -55,9 +57,10 @@ def _split_slot(args: list[bytes]) -> tuple[list[bytes], int | None]:
 def clusterscan(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     """Returns some keys of the cluster, and the cursor for the next call."""
     words, only_slot = _split_slot(args)
-    count, wanted = parse_scan(words)
+    # Errors in the options come first, so begin with a scan of no slots.
+    _, found = _scan(session, words, 0, 0)
     if args[1] == b"0":
-        return _page(_cursor(only_slot or 0), [])
+        return _page(_cursor(only_slot or 0), found)
     matched = _CURSOR.fullmatch(args[1])
     if matched is None:
         raise CommandError(b"ERR Invalid cursor")
@@ -65,17 +68,22 @@ def clusterscan(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
     if only_slot not in (None, slot):
         raise CommandError(b"ERR Cursor slot mismatch with SLOT argument")
     fingerprint = session.kernel.run_id[:_FINGERPRINT_DIGITS]
-    position = int(matched[2]) if matched[1] == fingerprint else 0
+    position = min(int(matched[2]), _POSITION_MAX) if matched[1] == fingerprint else 0
     end = slot + 1 if only_slot is not None else _end_of_run(cluster, slot)
-    wanted.end = min(wanted.end, end)
-    db = session.db
-    start = position << _SLOT_BITS | slot
-    following, found = scan_database(db, start, count, wanted)
-    db.effects.deliver(is_one=False)  # dead keys that were met
+    following, found = _scan(session, words, position << _SLOT_BITS | slot, end)
     if following:
         position, slot = following >> _SLOT_BITS, following & (SLOT_COUNT - 1)
         return _page(_cursor(slot, position, fingerprint), found)
     return _page(b"0" if only_slot is not None or end == SLOT_COUNT else _cursor(end), found)
+
+
+def _scan(session: Session, words: list[bytes], cursor: int, end: int) -> tuple[int, bytes]:
+    """The next cursor of this node, and the encoded keys."""
+    reply = scan_below(session, [words[0], b"%d" % cursor, b"%d" % end, *words[2:]])
+    if not reply:
+        return 0, b""  # It is too long for the client, which is being disconnected.
+    _, _, following, found = reply.split(b"\r\n", 3)
+    return int(following), found
 
 
 def _end_of_run(cluster: Cluster, slot: int) -> int:
@@ -88,5 +96,5 @@ def _cursor(slot: int, position: int = 0, fingerprint: bytes = b"0") -> bytes:
     return b"%b-{%b}-%d" % (fingerprint if position else b"0", tag_of(slot), position)
 
 
-def _page(cursor: bytes, keys: list[bytes]) -> bytes:
-    return array((bulk(cursor), bulk_array(keys)))
+def _page(cursor: bytes, keys: bytes) -> bytes:
+    return array((bulk(cursor), keys))

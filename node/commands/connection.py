@@ -1,6 +1,7 @@
 """The connection: authentication, protocol version, selected database, PING and QUIT."""
 
-from ..core.vocabulary import integer_in
+from ..core import in_core
+from ..core.vocabulary import Call, integer_in
 from ..dispatch.acl.accounts import Accounts
 from ..dispatch.checks import KnowsCluster
 from ..dispatch.registry import Trait, family, since
@@ -16,8 +17,7 @@ from ..errors import (
     wrong_arity,
 )
 from ..extensions.declaring import modules
-from ..features.pubsub import Subscriptions
-from ..resp.encoder import OK, PONG, RESP2, bulk, simple
+from ..resp.encoder import OK, bulk, simple
 from ..values.numbers import parse_integer
 from ..version import REDIS_VERSION
 from .client import set_client_name
@@ -25,17 +25,24 @@ from .client import set_client_name
 command = family("connection")
 
 _LOGIN = "noscript loading stale fast no_auth allow_busy"
+_PING_ARITY = wrong_arity("ping")
 
 
 @command("PING [message]", "fast", traits=(Trait.WHILE_SUBSCRIBED, Trait.FAILS_WITH_DISK))
 @since("1.0.0", tips="request_policy:all_shards response_policy:all_succeeded")
-def ping(session: Session, args: list[bytes]) -> bytes:
+@in_core
+def ping(call: Call) -> None:
     """Returns PONG, or the given message."""
-    if len(args) > 2:
-        raise wrong_arity("ping")
-    if Subscriptions in session.features and session.encoder is RESP2:
-        return b"*2\r\n$4\r\npong\r\n" + bulk(args[1] if len(args) == 2 else b"")
-    return PONG if len(args) == 1 else bulk(args[1])
+    if call.count > 2:
+        raise _PING_ARITY
+    if call.client.is_subscribed and not call.is_resp3:
+        call.reply_line(b"*2\r\n$4\r\npong\r\n")
+        if call.count == 1:
+            call.reply_line(b"$0\r\n\r\n")
+    elif call.count == 1:
+        call.reply_line(b"+PONG\r\n")
+    if call.count == 2:
+        call.reply_text(call.word(1))
 
 
 @command("ECHO message", "loading stale fast")

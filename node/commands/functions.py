@@ -4,7 +4,7 @@ from ...slots.keyspec import keynum
 from ..dispatch.gate import Gate
 from ..dispatch.registry import family, since
 from ..dispatch.session import Session
-from ..errors import CommandError, as_c_string, unknown_form
+from ..errors import KEYS_NEGATIVE, TOO_MANY_KEYS, CommandError, as_c_string, unknown_form
 from ..features.memory_limit import MemoryLimit
 from ..resp.encoder import OK, Distinct, Status, bulk
 from ..scripting.functions import ENGINE, LOAD_LIMIT_MS, Function, Functions, Library
@@ -38,13 +38,13 @@ def _call(
     if keys_count is None:
         raise CommandError(b"ERR Bad number of keys provided")
     if keys_count > len(args) - 3:
-        raise CommandError(b"ERR Number of keys can't be greater than number of args")
+        raise TOO_MANY_KEYS
     if keys_count < 0:
-        raise CommandError(b"ERR Number of keys can't be negative")
+        raise KEYS_NEGATIVE
     check_start(
         session, function.declaration, read_only=read_only, standing=gate.standing, memory=memory
     )
-    return functions.interpreter.run(
+    return functions.interpreter.evaluate(
         session,
         function.callback,
         function.name,

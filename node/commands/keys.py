@@ -5,14 +5,13 @@ from typing import Final
 
 from ...slots.keyspec import key_range, one_key
 from ..core import in_core
-from ..core.vocabulary import Call, integer_in
+from ..core.vocabulary import Call, integer_in, integer_text
 from ..data.database import Database
 from ..dispatch.registry import CHANGE_KEY, LOOK_KEY, Trait, family, since
 from ..dispatch.session import Session
 from ..errors import DB_OUT_OF_RANGE, NO_SUCH_KEY, NOT_AN_INT, SAME_OBJECT, SYNTAX, CommandError
 from ..persistence.status import Persistence
-from ..resp.encoder import OK, ONE, ZERO, bulk_array, integer
-from ..scripting.scripts import Scripts
+from ..resp.encoder import OK, ONE, ZERO, integer
 from ..values.kinds import copy_value
 from ..values.numbers import parse_integer
 from .arguments import options_from
@@ -337,7 +336,16 @@ def swapdb(session: Session, args: list[bytes]) -> bytes:
 
 @command("TIME", "loading stale fast", group="server")
 @since("2.6.0", tips="nondeterministic_output")
-def time_(session: Session, args: list[bytes], scripts: Scripts) -> bytes:
+@in_core
+def time_(call: Call) -> None:
     """Returns the Unix time in seconds, and the microseconds."""
-    seconds, microseconds = divmod(scripts.running.unix_time_us(), 1_000_000)
-    return bulk_array([b"%d" % seconds, b"%d" % microseconds])
+    client = call.client
+    # For a script, time stands still.
+    if client.is_in_script and not client.moment_us:
+        client.moment_us = call.time_us()
+    now_us: int = client.moment_us
+    if not client.is_in_script or now_us < 0:
+        now_us = call.time_us()
+    call.reply_array(2)
+    call.reply_text(integer_text(now_us // 1_000_000))
+    call.reply_text(integer_text(now_us % 1_000_000))

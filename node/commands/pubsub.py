@@ -5,16 +5,20 @@ reply. In a cluster, PUBLISH is sent to all nodes and SPUBLISH to the nodes of t
 both are propagated to replicas like writes.
 """
 
+from collections.abc import Sized
+
 from ...gossip.commands import PublishToNodes
 from ...slots.keyspec import key_range, one_key
 from ..cluster.cluster import Cluster
+from ..core import Channels, in_core, publish_message
+from ..core.vocabulary import Call, bytes_of
 from ..dispatch.clients import Silence
 from ..dispatch.parts import Parts
 from ..dispatch.registry import Trait, family, since
 from ..dispatch.session import Session
 from ..errors import CommandError, unknown_form
 from ..features.pubsub import PubSub, Register
-from ..resp.encoder import bulk, bulk_array, integer
+from ..resp.encoder import bulk_array, integer
 from ..values.glob import compile_glob
 from .containers import container
 
@@ -100,24 +104,22 @@ def sunsubscribe(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
 # --- publishing ----------------------------------------------------------------------------------
 
 
-def _pass_on(session: Session, args: list[bytes], parts: Parts, *, is_sharded: bool) -> None:
-    """Forward a message to the subscribers of other nodes."""
-    cluster = parts.maybe(Cluster)
-    if cluster is not None:
-        cluster.command(PublishToNodes(args[1], args[2], is_sharded))
-    else:
-        session.kernel.keyspace.effects.propagate_instead(session.db.index, args)
-
-
 @command(
     "PUBLISH channel message", "pubsub loading stale fast may_replicate", traits=(Trait.PUBLISHES,)
 )
 @since("2.0.0", "O(N+M) in the listeners of the channel and the patterns of all clients")
-def publish(session: Session, args: list[bytes], parts: Parts, pubsub: PubSub) -> bytes:
+@in_core
+def publish(call: Call) -> None:
     """Sends a message to the subscribers of a channel."""
-    count = pubsub.publish(args[1], args[2])
-    _pass_on(session, args, is_sharded=False, parts=parts)
-    return integer(count)
+    shared: Channels = call.client.channels
+    channel, text = bytes_of(call.word(1)), bytes_of(call.word(2))
+    call.reply_integer(publish_message(shared, channel, text))
+    if shared.pass_on is not None:
+        shared.pass_on(channel, text)
+        return
+    call.instead(b"PUBLISH", 2)
+    call.add_instead(call.word(1))
+    call.add_instead(call.word(2))
 
 
 @command(
@@ -130,7 +132,11 @@ def publish(session: Session, args: list[bytes], parts: Parts, pubsub: PubSub) -
 def spublish(session: Session, args: list[bytes], parts: Parts, pubsub: PubSub) -> bytes:
     """Sends a message to the subscribers of a shard channel."""
     count = pubsub.publish_shard(args[1], args[2])
-    _pass_on(session, args, is_sharded=True, parts=parts)
+    cluster = parts.maybe(Cluster)
+    if cluster is None:
+        session.db.effects.propagate_instead(session.db.index, args)
+    else:
+        cluster.command(PublishToNodes(args[1], args[2], True))
     return integer(count)
 
 
@@ -150,10 +156,12 @@ def _names(register: Register, args: list[bytes]) -> bytes:
     return bulk_array(list(names))
 
 
-def _counts(register: Register, names: list[bytes]) -> bytes:
+def _reply_counts(call: Call, listeners: dict[bytes, Sized]) -> None:
     """The number of subscribers for each name."""
-    pairs = [bulk(name) + integer(len(register.listeners.get(name, ()))) for name in names]
-    return b"*%d\r\n%b" % (2 * len(pairs), b"".join(pairs))
+    call.reply_array(2 * (call.count - 2))
+    for index in range(2, call.count):
+        call.reply_text(call.word(index))
+        call.reply_integer(len(listeners.get(bytes_of(call.word(index)), ())))
 
 
 @command("PUBSUB CHANNELS [pattern]", _LOOKING)
@@ -172,16 +180,20 @@ def shard_channels(session: Session, args: list[bytes], pubsub: PubSub) -> bytes
 
 @command("PUBSUB NUMSUB [channel...]", _LOOKING)
 @since("2.8.0", "O(N) in the number of channels")
-def numsub(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
+@in_core
+def numsub(call: Call) -> None:
     """Counts the subscribers of channels, without those of patterns."""
-    return _counts(pubsub.channels, args[2:])
+    shared: Channels = call.client.channels
+    _reply_counts(call, shared.by_channel)
 
 
 @command("PUBSUB SHARDNUMSUB [shardchannel...]", _LOOKING)
 @since("7.0.0", "O(N) in the number of channels")
-def shard_numsub(session: Session, args: list[bytes], pubsub: PubSub) -> bytes:
+@in_core
+def shard_numsub(call: Call) -> None:
     """Counts the subscribers of shard channels."""
-    return _counts(pubsub.shard_channels, args[2:])
+    shared: Channels = call.client.channels
+    _reply_counts(call, shared.by_shard_channel)
 
 
 @command("PUBSUB NUMPAT", _LOOKING)

@@ -18,10 +18,11 @@ from typing import Final, Protocol
 
 from attrs import frozen
 
+from ..core.vocabulary import integer_in
 from ..errors import SYNTAX
 from ..resp.encoder import array, bulk, bulk_array
 from ..values.glob import Matcher, compile_glob, matches_everything
-from .scan import parse_cursor, parse_scan_count
+from ..values.scanning import parse_cursor
 
 __all__ = [
     "EMPTY_SCAN",
@@ -83,7 +84,9 @@ def parse_scan_options(args: list[bytes], brief: bytes | None = None) -> ScanOpt
             raise SYNTAX
         text = args[position + 1]
         if option == b"COUNT":
-            count = parse_scan_count(text)
+            count = integer_in(text)
+            if count < 1:
+                raise SYNTAX
         elif option == b"MATCH":
             matches = None if matches_everything(text) else compile_glob(text)
         else:

@@ -1,13 +1,12 @@
 """EVAL and related commands, and SCRIPT."""
 
-from collections.abc import Callable
-
 from ...slots.keyspec import keynum
-from ..core.vocabulary import integer_in
+from ..core import Evaluation
 from ..dispatch.gate import Gate
+from ..dispatch.parts import ForEachNode, Parts
 from ..dispatch.registry import family, since
 from ..dispatch.session import Session
-from ..errors import NO_SCRIPT, CommandError
+from ..errors import CommandError
 from ..features.memory_limit import MemoryLimit
 from ..resp.encoder import OK, array, bulk, integer
 from ..scripting.rules import check_start
@@ -17,50 +16,22 @@ from .containers import container
 command = family("scripting")
 
 _FLAGS = "noscript skip_monitor stale no_mandatory_keys touches_arbitrary_keys"
-_SHA_LENGTH = 40
 _SYNTAX = "numkeys [key...] [arg...]"
 _COST = "That of the script"
 _ALL_SHARDS = "request_policy:all_shards response_policy:one_succeeded"
 _ALL_NODES = "request_policy:all_nodes response_policy:all_succeeded"
 
 
-#: The number of keys for common spellings.
-_COUNTS = {b"%d" % count: count for count in range(100)}
+def _evaluation(parts: Parts, *, takes_digests: bool, is_read_only: bool) -> Evaluation:
+    gate, memory = parts[Gate], parts[MemoryLimit]
 
+    def check(session: Session, script: Script) -> None:
+        standing, declaration = gate.standing, script.declaration
+        check_start(session, declaration, read_only=is_read_only, standing=standing, memory=memory)
 
-def _run(
-    session: Session,
-    args: list[bytes],
-    find: Callable[[Scripts, bytes], Script],
-    read_only: bool,
-    gate: Gate,
-    memory: MemoryLimit,
-    scripts: Scripts,
-) -> bytes:
-    keys_count = _COUNTS.get(args[2])
-    if keys_count is None or keys_count > len(args) - 3:
-        keys_count = _count_keys(args)
-    script = find(scripts, args[1])
-    check_start(
-        session, script.declaration, read_only=read_only, standing=gate.standing, memory=memory
-    )
-    return scripts.interpreter.run(
-        session,
-        script.number,
-        script.sha,
-        args,
-        keys_count,
-        script.read_only_rules if read_only else script.rules,
-    )
-
-
-def _count_keys(args: list[bytes]) -> int:
-    keys_count = integer_in(args[2])
-    if keys_count > len(args) - 3:
-        raise CommandError(b"ERR Number of keys can't be greater than number of args")
-    if keys_count < 0:
-        raise CommandError(b"ERR Number of keys can't be negative")
-    return keys_count
+    evaluation = parts[Scripts].evaluation(takes_digests=takes_digests)
+    evaluation.check, evaluation.is_read_only = check, is_read_only
+    return evaluation
 
 
 _RW = keynum(2, "RW", "ACCESS", "UPDATE")
@@ -69,42 +40,34 @@ _RO = keynum(2, "RO", "ACCESS")
 
 @command(f"EVAL script {_SYNTAX}", _FLAGS + " may_replicate", (_RW,), variant=as_declared)
 @since("2.6.0", _COST)
-def eval_(
-    session: Session, args: list[bytes], gate: Gate, memory: MemoryLimit, scripts: Scripts
-) -> bytes:
+@ForEachNode
+def eval_(parts: Parts) -> Evaluation:
     """Runs a script."""
-    return _run(session, args, Scripts.load_to_run, False, gate, memory, scripts)
+    return _evaluation(parts, takes_digests=False, is_read_only=False)
 
 
 @command(f"EVAL_RO script {_SYNTAX}", _FLAGS + " readonly", (_RO,), variant=as_declared)
 @since("7.0.0", _COST)
-def eval_ro(
-    session: Session, args: list[bytes], gate: Gate, memory: MemoryLimit, scripts: Scripts
-) -> bytes:
+@ForEachNode
+def eval_ro(parts: Parts) -> Evaluation:
     """Runs a read-only script."""
-    return _run(session, args, Scripts.load_to_run, True, gate, memory, scripts)
+    return _evaluation(parts, takes_digests=False, is_read_only=True)
 
 
 @command(f"EVALSHA sha1 {_SYNTAX}", _FLAGS + " may_replicate", (_RW,), variant=as_declared)
 @since("2.6.0", _COST)
-def evalsha(
-    session: Session, args: list[bytes], gate: Gate, memory: MemoryLimit, scripts: Scripts
-) -> bytes:
+@ForEachNode
+def evalsha(parts: Parts) -> Evaluation:
     """Runs a cached script."""
-    if len(args[1]) != _SHA_LENGTH:
-        raise NO_SCRIPT
-    return _run(session, args, Scripts.find_to_run, False, gate, memory, scripts)
+    return _evaluation(parts, takes_digests=True, is_read_only=False)
 
 
 @command(f"EVALSHA_RO sha1 {_SYNTAX}", _FLAGS + " readonly", (_RO,), variant=as_declared)
 @since("7.0.0", _COST)
-def evalsha_ro(
-    session: Session, args: list[bytes], gate: Gate, memory: MemoryLimit, scripts: Scripts
-) -> bytes:
+@ForEachNode
+def evalsha_ro(parts: Parts) -> Evaluation:
     """Runs a cached read-only script."""
-    if len(args[1]) != _SHA_LENGTH:
-        raise NO_SCRIPT
-    return _run(session, args, Scripts.find_to_run, True, gate, memory, scripts)
+    return _evaluation(parts, takes_digests=True, is_read_only=True)
 
 
 container("SCRIPT", "Manages the script cache.", "2.6.0", "5.0.0", group="scripting")

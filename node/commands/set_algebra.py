@@ -12,7 +12,7 @@ from ..core.plain_sets import reply_all_members, sets_at
 from ..core.vocabulary import Call
 from ..dispatch.registry import family, since
 from ..dispatch.session import Session
-from ..errors import LIMIT_NEGATIVE, NUMKEYS_NOT_POSITIVE, SYNTAX, CommandError
+from ..errors import LIMIT_NEGATIVE, NUMKEYS_NOT_POSITIVE, SYNTAX, TOO_MANY_KEYS
 from ..resp.encoder import ZERO, integer
 from ..values.numbers import parse_integer
 
@@ -105,7 +105,7 @@ def _count(
     if number is None or number < 1:
         raise NUMKEYS_NOT_POSITIVE
     if number > len(args) - 2:
-        raise CommandError(b"ERR Number of keys can't be greater than number of args")
+        raise TOO_MANY_KEYS
     limit = 0
     options = iter(args[2 + number :])
     for option in options:

@@ -26,8 +26,8 @@ from ..dispatch.gate import Gate
 from ..dispatch.registry import Command, family, since
 from ..dispatch.session import Session
 from ..errors import SYNTAX, CommandError, as_c_string
+from ..values.scanning import maybe_only_slot
 from .arguments import options_from
-from .scan import maybe_only_slot
 
 command = family("generic")
 

@@ -5,7 +5,9 @@ the whole transaction is rejected. Errors during execution are ordinary replies.
 """
 
 from ...slots.keyspec import key_range
-from ..core import Loop
+from ..core import Execution, Loop, in_core
+from ..core.vocabulary import Call
+from ..dispatch.parts import ForEachNode
 from ..dispatch.registry import Trait, family, since
 from ..dispatch.session import Session
 from ..dispatch.transaction import Watch, discard_transaction
@@ -16,18 +18,20 @@ from ..resp.encoder import OK
 command = family("transactions")
 
 _CONTROL = "noscript loading stale fast allow_busy"
+_NESTED = CommandError(b"ERR MULTI calls can not be nested")
 
 
 @command("MULTI", _CONTROL, traits=(Trait.IMMEDIATE, Trait.BEGINS_TRANSACTION))
 @since("1.2.0")
-def multi(session: Session, args: list[bytes]) -> bytes:
+@in_core
+def multi(call: Call) -> None:
     """Starts a transaction: further commands are queued until EXEC."""
-    if session.queue is not None:
-        raise CommandError(b"ERR MULTI calls can not be nested")
-    session.queue = []
-    session.queue_broken = False
-    session.regate()
-    return OK
+    client = call.client
+    if client.queue is not None:
+        raise _NESTED
+    client.queue, client.queue_broken = [], False
+    client.gated, client.only_queues = True, not client.gated
+    call.reply_ok()
 
 
 @command("DISCARD", _CONTROL, traits=(Trait.IMMEDIATE, Trait.ENDS_TRANSACTION))
@@ -46,29 +50,23 @@ def discard(session: Session, args: list[bytes]) -> bytes:
     traits=(Trait.IMMEDIATE, Trait.ENDS_TRANSACTION, Trait.RUNS_TRANSACTION),
 )
 @since("1.2.0", "That of the queued commands")
-def exec_(session: Session, args: list[bytes], loop: Loop) -> bytes:
+@ForEachNode
+def exec_(loop: Loop) -> Execution:
     """Runs the queued commands atomically, unless a watched key has changed."""
-    queue = session.queue
-    if queue is None:
+    execution = Execution()
+    execution.loop, execution.close = loop, _close
+    return execution
+
+
+def _close(session: Session) -> bool:
+    if session.queue is None:
         raise CommandError(b"ERR EXEC without MULTI")
-    broken = session.queue_broken
-    watched = session.feature(Watch)
+    is_broken, watched = session.queue_broken, session.feature(Watch)
     was_touched = watched is not None and watched.is_stale
     discard_transaction(session)
-    if broken:
+    if is_broken:
         raise EXEC_ABORT
-    if was_touched:
-        return session.encoder.null_array
-    effects = session.kernel.keyspace.effects
-    session.may_block = False
-    effects.depth += 1
-    try:
-        return b"*%d\r\n" % len(queue) + loop.run_queue(session, queue, session.reply_room)
-    finally:
-        effects.depth -= 1
-        session.may_block = True
-        # The queued commands are replicated; whoever writes them adds MULTI and EXEC.
-        effects.propagate_instead(session.db.index)
+    return not was_touched
 
 
 @command("WATCH key...", _CONTROL, (key_range(1, "RO"),), traits=(Trait.IMMEDIATE,))

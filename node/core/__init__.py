@@ -1,20 +1,23 @@
 """The store and the request loop: compiled if possible, else in plain Python.
 
-`CLUSTRIO_PURE=1` in the environment selects the plain one. `__all__` of `plain` and of `frames`
-lists what both contain.
+`CLUSTRIO_PURE=1` in the environment selects the plain one. `__all__` of `plain`, `frames` and
+`messages` lists what both contain.
 """
 
 import os
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any, Final
 
-from . import frames, plain
+from . import frames, messages, plain
 from .state import *
 
-_plain: Final = {name: getattr(each, name) for each in (plain, frames) for name in each.__all__}
+_plain: Final = {
+    name: getattr(each, name) for each in (plain, frames, messages) for name in each.__all__
+}
 _core: dict[str, Any] = _plain
 if TYPE_CHECKING:
     from .frames import *
+    from .messages import *
     from .plain import *
 elif os.environ.get("CLUSTRIO_PURE") != "1":
     # Without a compiler, there is none.

@@ -13,6 +13,8 @@ cdef enum:
     ANSWERS_MAX = 1024
     # Sockets that are served in one pass.
     EVENTS_MAX = 1024
+    # The event that `SystemPoller` reports for a socket with input.
+    READABLE = 1
 
 cdef extern from *:
     """
@@ -93,6 +95,22 @@ cdef class Answers(Requests):
         for index in range(count):
             self.events[index].data.fd, self.events[index].events = events[index]
         return count
+
+    cdef inline Client _client_of(self, int index, list clients):
+        """The client of an event, if the core can serve it."""
+        cdef Client client = None
+        if self.events[index].data.fd < len(clients):
+            client = <Client>PyList_GetItem(clients, self.events[index].data.fd)
+        if (client is None or self.events[index].events != READABLE
+                or not self._may_serve(client)):
+            return None
+        return client
+
+    cdef inline bint _may_serve(self, Client client) except -1:
+        """Whether the core can run what a client sends."""
+        return not (not client.is_direct or client.wait is not None or client.backlog
+                    or client.outbox or client.is_midway or client.is_left
+                    or client.owed_bytes > OWED_MAX)
 
     def use_threads(self, int count, int enough):
         """Let so many threads receive and send for `serve`, if `enough` clients are ready."""

@@ -30,6 +30,12 @@ cdef struct Opened:
     PyObject *value
 
 
+cdef bytes type_name_of(Store store, Entry *entry):
+    if not entry.shape & (OBJECT | KIND_MASK):
+        return b"string"
+    return store._type_name(store.value_object(entry))
+
+
 @cython.final
 cdef class Call(Words):
     """The keys of a request. Methods that change one need it to be open."""
@@ -336,11 +342,9 @@ cdef class Call(Words):
 
     cdef int reply_type(self, int index) except -1:
         cdef Entry *entry = self.first.place.entry
-        cdef bytes name
         if not entry.shape & (OBJECT | KIND_MASK):
             return self.reply_line(b"+string\r\n")
-        name = self.store._type_name(self.store.value_object(entry))
-        return self.reply_line(b"+" + name + b"\r\n")
+        return self.reply_line(b"+" + type_name_of(self.store, entry) + b"\r\n")
 
     # --- collections ------------------------------------------------------------------------------
 

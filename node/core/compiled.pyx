@@ -3,8 +3,8 @@
 """The compiled core: the path of a request, and the store. `plain` is the same in plain Python.
 
 `Loop.run` parses the requests of a client, checks them, runs them, and collects the replies. A
-command is a native function (`NATIVE`) or a Python function. Requests that need an unusual check go
-to Python one by one, so no setting makes the others slower.
+command is a function in `commands.pxi`, or one in Python. Requests that need an unusual check go to
+Python one by one, so no setting makes the others slower.
 
 This is one module with included files, because that needs no exported headers, and the C compiler
 inlines across them.
@@ -39,9 +39,8 @@ include "store.pxi"
 include "snapshot.pxi"
 include "listpacks.pxi"
 include "positions.pxi"
-include "strings.pxi"
+include "texts.pxi"
 include "decimals.pxi"
-include "collections.pxi"
 include "registers.pxi"
 include "sketches.pxi"
 
@@ -72,23 +71,11 @@ include "zsets.pxi"
 include "zset_mixing.pxi"
 include "geo.pxi"
 include "sorting.pxi"
+include "scanning.pxi"
 include "commands.pxi"
 include "loop.pxi"
 include "shortcuts.pxi"
 include "replay.pxi"
 include "transactions.pxi"
+include "lua_memory.pxi"
 include "scripts.pxi"
-include "messages.pxi"
-
-#: The native functions by the full names of their commands.
-NATIVE = {
-    b"PING": <size_t>native_ping,
-    b"SCAN": <size_t>native_scan,
-    b"MULTI": <size_t>native_multi,
-    b"EXEC": <size_t>native_exec,
-    b"TIME": <size_t>native_time,
-    b"EVAL": <size_t>native_eval,
-    b"EVALSHA": <size_t>native_evalsha,
-    b"PUBLISH": <size_t>native_publish,
-    b"PUBSUB|NUMSUB": <size_t>native_numsub,
-}

@@ -1,4 +1,4 @@
-"""What happens around a script, and around a function of an extension.
+"""What happens around a script, a transaction, and a function of an extension.
 
 This is written once: the plain core imports it, and `translation.py` makes a part of the compiled
 core of it. There, the fields of these classes are those of C structures.
@@ -8,11 +8,35 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from ...slots.hashing import key_slot
-from .plain import Loop
-from .plain_words import as_word, decoded, integer_reply, reply_of_loop, timer_of, value_at
+from ..errors import KEYS_NEGATIVE, NO_SCRIPT, TOO_MANY_KEYS
+from .plain import Loop, integer_of
+from .plain_words import (
+    as_word,
+    decoded,
+    integer_reply,
+    reply_of_loop,
+    reply_of_lua,
+    timer_of,
+    value_at,
+)
+from .state import Signals
 
-__all__ = ["ArgumentReader", "Caller", "Frame", "ScriptState", "ValueCommand", "encode_reply"]
+__all__ = [
+    "ArgumentReader",
+    "Caller",
+    "Evaluation",
+    "Execution",
+    "Frame",
+    "KnownScript",
+    "LuaState",
+    "ScriptState",
+    "ValueCommand",
+    "encode_reply",
+]
 
+#: `Audience.ALL`.
+_EVERYBODY: Final = 3
+_DIGEST_LENGTH: Final = 40
 #: Shorter replies never exceed a limit.
 _SHORT_REPLY_BYTES: Final = 16 * 1024
 #: A function that takes longer is mentioned in the log.
@@ -36,9 +60,8 @@ class ScriptState:
     rules: Any
     read_only: bool
     in_any_slot: bool
-    #: When it started, and the time that it has been given; 0 if nobody has asked yet.
+    #: When it started; 0 if nobody has asked yet.
     started_ns: int
-    moment_us: int
     has_written: bool
     must_stop: bool
     #: Whether it was stopped by a shutdown, so its changes are not propagated.
@@ -59,7 +82,7 @@ class ScriptState:
         self.session, self.name, self.words, self.rules, self.slot = None, b"", [], None, None
         self.is_function = self.read_only = self.in_any_slot = self.has_written = False
         self.must_stop = self.is_abandoned = self.is_late = self.is_plain = self.is_asking = False
-        self.started_ns = self.moment_us = 0
+        self.started_ns = 0
 
     def begin(
         self, session: Client, name: bytes, words: list[bytes], rules: Any, first_key: int
@@ -86,7 +109,7 @@ class ScriptState:
             self.in_any_slot = rules.allow_cross_slot or config.cluster_allow_cross_slot
             self.is_plain, self.is_asking = False, session.was_asking
             self.slot = key_slot(words[first_key]) if first_key else None
-        self.started_ns = self.moment_us = 0
+        self.started_ns = session.moment_us = 0
 
     def end(self) -> None:
         """End the script."""
@@ -99,6 +122,140 @@ class ScriptState:
     def on_unusual_end(self) -> None:
         """A script has ended that took long, or was stopped."""
         raise NotImplementedError
+
+
+class LuaState:
+    """Runs scripts, or functions of libraries."""
+
+    state: ScriptState
+    #: The `ScriptCaller` of this state.
+    caller: Any
+    #: Scripts get replies in RESP2, until they ask for something else.
+    encoder: Any
+    has_functions: bool
+
+    def evaluate(
+        self, session: Client, chunk: Any, name: bytes, words: list[bytes], keys: int, rules: Any
+    ) -> bytes:
+        """Run a script or function and return its reply; raises CommandError with its error.
+
+        `chunk` is the number of the script, or the function. So many `keys` begin with the fourth
+        word of the request, and the arguments follow.
+        """
+        state: ScriptState = self.state
+        effects: Signals = session.db.effects
+        dirty: int = effects.dirty
+        protocol: int = 2 if session.encoder is self.encoder else 3
+        may_block: bool = session.may_block
+        database, encoder = session.db, session.encoder
+        state.begin(session, name, words, rules, 3 if keys and not rules.allow_cross_slot else 0)
+        state.is_function = self.has_functions
+        session.may_block, session.encoder = False, self.encoder
+        effects.depth += 1
+        try:
+            found = reply_of_lua(self.caller, chunk, protocol, words, keys)
+            reply = self.run_chunk(chunk, protocol, words, keys) if found is None else found
+        finally:
+            effects.depth -= 1
+            effects.audience = _EVERYBODY
+            session.db, session.encoder, session.may_block = database, encoder, may_block
+            state.end()
+            propagate_parts(session, dirty)
+        return reply
+
+    def run_chunk(self, chunk: Any, protocol: int, words: list[bytes], keys: int) -> bytes:
+        """Call Lua from Python."""
+        raise NotImplementedError
+
+
+class KnownScript:
+    """A compiled script."""
+
+    sha: bytes
+    #: Its Lua state, and its number there.
+    lua: LuaState
+    number: int
+    #: The rules for its commands, and those if a read-only command runs it.
+    rules: Any
+    read_only_rules: Any
+    #: Whether it declares no flags.
+    has_no_flags: bool
+    #: Set when it is used again.
+    is_used: bool
+
+
+def count_keys(words: list[bytes]) -> int:
+    """The number of keys in a request like EVAL."""
+    count: int = integer_of(words[2])
+    if count > len(words) - 3:
+        raise TOO_MANY_KEYS
+    if count < 0:
+        raise KEYS_NEGATIVE
+    return count
+
+
+class Evaluation:
+    """EVAL or one of its relatives."""
+
+    #: The scripts by the second word of a request, and what is called if that is not there.
+    known: dict[bytes, Any]
+    find: Callable[[bytes], Any]
+    #: Raises an error if the state of the node doesn't allow a script to start.
+    check: Callable[[Any, Any], None]
+    takes_digests: bool
+    is_read_only: bool
+
+    def is_simple(self, word: bytes) -> bool:
+        """Whether this is a known script, which needs no other checks than all requests."""
+        script: KnownScript | None = self.known.get(word)
+        return script is not None and script.has_no_flags
+
+    def __call__(self, session: Client, words: list[bytes]) -> bytes:
+        if self.takes_digests and len(words[1]) != _DIGEST_LENGTH:
+            raise NO_SCRIPT
+        keys: int = count_keys(words)
+        script: KnownScript | None = self.known.get(words[1])
+        if script is None:
+            script = self.find(words[1])
+        else:
+            script.is_used = True
+        if session.gated or not script.has_no_flags:
+            self.check(session, script)
+        rules = script.read_only_rules if self.is_read_only else script.rules
+        return script.lua.evaluate(session, script.number, script.sha, words, keys, rules)
+
+
+class Execution:
+    """EXEC."""
+
+    loop: Loop
+    #: Ends the transaction of any client; returns whether it may run, or raises an error.
+    close: Callable[[Any], bool]
+
+    def __call__(self, session: Client, words: list[bytes]) -> bytes:
+        queue: list[Any] | None = session.queue
+        effects: Signals = session.db.effects
+        dirty: int = effects.dirty
+        if session.only_queues and not (session.queue_broken or session.is_watching):
+            session.queue, session.gated, session.only_queues = None, False, False
+        elif not self.close(session):
+            return session.encoder.null_array  # type: ignore[no-any-return]
+        assert queue is not None
+        session.may_block = False
+        effects.depth += 1
+        try:
+            return self.loop.run_queue(session, queue)
+        finally:
+            effects.depth -= 1
+            session.may_block = True
+            propagate_parts(session, dirty)
+
+
+def propagate_parts(session: Client, dirty_before: int) -> None:
+    """Propagate the commands that a request has run, and not the request itself."""
+    effects: Signals = session.db.effects
+    if effects.observed and (effects.pending or effects.dirty != dirty_before):
+        session.db.effects.propagate_instead(session.db.index)
 
 
 class Frame:

@@ -1,6 +1,6 @@
 """Replies that are held until the writes that they show are safe; `plain_held` explains them.
 
-Here, a reply of a native function waits only for the last write to the keys that it is about. A
+Here, a reply of a core command waits only for the last write to the keys that it is about. A
 table has the number of the pass in which that was, by the hash of the key. Two keys in one entry
 cost a short wait, never a wrong answer.
 """

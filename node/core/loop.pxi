@@ -1,4 +1,4 @@
-"""The loop: reads requests, checks them, and runs them with a native or a Python function."""
+"""The loop: reads requests, checks them, and runs them in the core or in Python."""
 
 from posix.time cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_gettime, timespec
 
@@ -8,8 +8,6 @@ cdef enum:
     SLOW_NS = 1000000
     # Keys that are evicted before one request.
     EVICTED_MAX = 32
-    # The event that `SystemPoller` reports for a socket with input.
-    READABLE = 1
 
 cdef extern from "<sys/socket.h>" nogil:
     ssize_t recv(int descriptor, void *data, size_t size, int flags)
@@ -33,6 +31,10 @@ cdef inline bint may_call(Client client, Executable command) except -1:
     return client.rights is None or command.full_name in client.rights
 
 
+cdef inline bint is_like_eval(Word name) noexcept:
+    return name.size >= 4 and name.at[0] & 31 == c"E" & 31 and name.at[1] & 31 == c"V" & 31
+
+
 cdef class Loop(Answers):
     """Runs requests. `owner` does everything that needs Python; see `RequestRunner`."""
 
@@ -41,21 +43,12 @@ cdef class Loop(Answers):
     cdef object owner
     cdef Client client
     cdef Call call
-    # Runs scripts, which are in these dicts.
-    cdef ScriptCaller scripts
-    cdef ScriptState script_state
-    cdef dict by_text, by_sha
-    # The clients by the channels and patterns that they have subscribed to; whom to wake for a
-    # message; and the encoder of those who get it as a reply.
-    cdef dict channels, patterns
-    cdef list awake
-    cdef object plain
     # Encoded commands for replicas and the log, their database, and the clients that sent them.
     cdef Buffer changes
     cdef Store changed
     cdef list writers
     #: Whether the last pass has called Python, which may have woken other tasks.
-    cdef readonly bint has_called
+    cdef public bint has_called
     cdef char arrived[READ_BYTES]
     # What is left to Python in this pass; see `plain.Left`.
     cdef list left, unfinished, unsent
@@ -78,18 +71,17 @@ cdef class Loop(Answers):
         free(self.replies.at)
         free(self.changes.at)
 
-    def use_channels(self, dict channels, dict patterns, list awake, plain):
-        """Send messages to clients of this node; without `patterns`, others must hear of them."""
-        self.channels, self.patterns, self.awake, self.plain = channels, patterns, awake, plain
-
     # --- requests ---------------------------------------------------------------------------------
 
     cdef void _look_ahead(self, Store store, const char *at, const char *end) noexcept:
         """Find the keys of the next requests of a pipeline, and let the processor fetch them."""
         cdef Word keys[AHEAD]
-        cdef int count = 0
-        while count < AHEAD and at < end and self._parse(&at, end) > 1:
-            keys[count] = self.words[1]
+        cdef int count = 0, size
+        while count < AHEAD and at < end:
+            size = self._parse(&at, end)
+            if size <= 1:
+                break
+            keys[count] = self.words[3 if size > 3 and is_like_eval(self.words[0]) else 1]
             count += 1
         if count > 1:
             store.approach(keys, count, 1)
@@ -157,20 +149,19 @@ cdef class Loop(Answers):
             slot = SLOT_COUNT if self.slot_use is None else self._first_slot(command, count)
             if slot != SLOT_COUNT:
                 before, began = self.replies.size, now_ns()
-            outcome = (run_native(self, client.db, found, count)
-                       if self._is_enough(client.db, command, count) else FOR_PYTHON)
-            if outcome == FOR_PYTHON and count > command.direct_high:
+            outcome = self._try_in_core(client, found, command, count)
+            if outcome == NOT_RUN and count > command.direct_high and found.run != NULL:
                 if not self._pass_on(client, count):
                     break
                 continue
-            if outcome == FOR_PYTHON and count > command.quick_high:
+            if outcome == NOT_RUN and count > command.quick_high:
                 if calls:
                     started = count_calls(command, started, calls)
                 may_continue = self._call_timed(client, command, count, started)
                 started, calls = now_ns(), 0
             else:
                 calls += 1
-                may_continue = (outcome != FOR_PYTHON
+                may_continue = (outcome != NOT_RUN
                                 or self._call(client, command, self._arguments(count)))
             if not may_continue:
                 break
@@ -187,10 +178,14 @@ cdef class Loop(Answers):
 
     cdef bint _pass_gate(self, Client client, Name *found, int count) except -1:
         """Queue a request of a transaction, run EXEC, or let Python check the request."""
-        if (client.only_queues and found != NULL and may_call(client, <Executable>found.command)
-                and (queue_request(self, client, <Executable>found.command, count)
-                     or run_transaction(self, client, found, count))):
-            return True
+        cdef Executable command
+        if client.only_queues and found != NULL:
+            command = <Executable>found.command
+            if may_call(client, command) and queue_request(self, client, command, count):
+                return True
+            if may_call(client, command) and may_execute(self, client, command, count):
+                client.last_command = command
+                return self._call_timed(client, command, count, now_ns())
         return self._pass_on(client, count)
 
     cdef inline bint _may_run(
@@ -199,14 +194,28 @@ cdef class Loop(Answers):
         if self.held is not None and command.sees_data and count >= command.low:
             self.held.note(self, client, found, count)
         return (command.low <= count <= command.high
-                and (count <= command.direct_high or has_native(found))
+                and (count <= command.direct_high or found.run != NULL or self._is_simple(command))
                 and (self.served is None or self._may_touch(client, command, count))
                 and (not self.budget.is_limited or self.budget.used_bytes <= self.budget.limit_bytes
                      or self._make_room(client.db)))
 
+    cdef inline Outcome _try_in_core(
+            self, Client client, Name *found, Executable command, int count) except FAILED:
+        if found.run == NULL or not self._is_enough(client.db, command, count):
+            return NOT_RUN
+        cdef Outcome outcome = run_in_core(self, client.db, found, count)
+        if not command.first_key and outcome != NOT_RUN and client.outbox:
+            self._add_outbox(client)  # It has published to itself.
+        return outcome
+
+    cdef bint _is_simple(self, Executable command) except -1:
+        """Whether a request runs a script for which the gate would have nothing to check."""
+        return (isinstance(command.function, Evaluation) and self.slot_use is None
+                and (<Evaluation>command.function).is_simple_in_c(object_of(&self.words[1])))
+
     cdef inline int _record(
             self, Client client, Outcome outcome, const char *request, size_t size) except -1:
-        """Remember what a native function has changed, until `_hand_on`."""
+        """Remember what a core command has changed, until `_hand_on`."""
         if outcome == CHANGED:
             add(&self.changes, request, size)
         if not self.writers or self.writers[len(self.writers) - 1] is not client:
@@ -327,8 +336,9 @@ cdef class Loop(Answers):
         """Call the Python function of a command."""
         cdef int64_t dirty = self.effects.dirty
         self._hand_on()
-        # A function that only gets a value can wake no task, unless it has effects.
-        self.has_called = self.has_called or not isinstance(command.function, ValueCommand)
+        # These wake no task, unless they have effects, or call Python, which sets this.
+        if not isinstance(command.function, (ValueCommand, Evaluation, Execution)):
+            self.has_called = True
         if command.sees_data:
             client.awaited = ALL_WRITES
         try:
@@ -338,6 +348,8 @@ cdef class Loop(Answers):
         if self.effects.observed and (self.effects.pending or self.effects.dirty != dirty):
             self.has_called = True
             self.owner.on_effects(client, args, dirty)
+        if command.runs_queue and client.gated:
+            reply = self.owner.on_reply(client, reply)
         return self._reply(client, reply)
 
     def replay(self, Client client, bytes data not None, size_t start):
@@ -351,13 +363,16 @@ cdef class Loop(Answers):
         """What runs scripts and their commands in one Lua state."""
         return ScriptCaller(self, state, calls, owner)
 
-    def run_queue(self, Client client, list queue not None, size_t limit=0):
-        """Run the requests of a transaction, and return their replies."""
+    def run_queue(self, Client client, list queue not None):
+        """Run the requests of a transaction, and return the array of their replies."""
         cdef size_t start = self.replies.size
-        cdef Bounds outer = self._begin_turn(client, limit)
+        # Asking takes as long as a small transaction, and the loop knows if there is no limit.
+        cdef bint is_free = self.is_running and not self.replies.bounds.limit
+        cdef Bounds outer = self._begin_turn(client, 0 if is_free else client.reply_room)
         cdef bint was_running = self.is_running
         self.is_running = True
         try:
+            add_number(&self.replies, c"*", len(queue))
             run_queue(self, client, queue)
             self._end_turn(client, outer)
             return PyBytes_FromStringAndSize(self.replies.at + start, self.replies.size - start)
@@ -441,22 +456,6 @@ cdef class Loop(Answers):
         finally:
             self.is_running = False
         return 0
-
-    cdef inline Client _client_of(self, int index, list clients):
-        """The client of an event, if the core can serve it."""
-        cdef Client client = None
-        if self.events[index].data.fd < len(clients):
-            client = <Client>PyList_GetItem(clients, self.events[index].data.fd)
-        if (client is None or self.events[index].events != READABLE
-                or not self._may_serve(client)):
-            return None
-        return client
-
-    cdef inline bint _may_serve(self, Client client) except -1:
-        """Whether the core can run what a client sends."""
-        return not (not client.is_direct or client.wait is not None or client.backlog
-                    or client.outbox or client.is_midway or client.is_left
-                    or client.owed_bytes > OWED_MAX)
 
     cdef bint _read_one(self, Client client) except -1:
         """Returns False if there is nothing to read, or the connection has ended."""

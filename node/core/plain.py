@@ -33,7 +33,6 @@ __all__ = [
     "Executable",
     "HashValue",
     "HeldReplies",
-    "KnownScript",
     "Limits",
     "ListValue",
     "Loop",
@@ -89,6 +88,7 @@ class Executable:
         "last_key",
         "low",
         "quick_high",
+        "runs_queue",
         "sees_data",
         "statistics",
         "subcommands",
@@ -125,6 +125,8 @@ class Executable:
     is_write: bool
     #: Whether its replies may have to be held: see `plain_held`.
     sees_data: bool
+    #: Whether it is EXEC.
+    runs_queue: bool
 
 
 class Client:
@@ -134,6 +136,7 @@ class Client:
         "asking",
         "awaited",
         "backlog",
+        "channels",
         "close_after_reply",
         "close_now",
         "db",
@@ -143,10 +146,12 @@ class Client:
         "is_direct",
         "is_in_script",
         "is_midway",
+        "is_subscribed",
         "is_watching",
         "last_command",
         "last_request_ms",
         "may_block",
+        "moment_us",
         "only_queues",
         "outbox",
         "owed_bytes",
@@ -160,6 +165,7 @@ class Client:
         "translate",
         "turn_bytes",
         "wait",
+        "was_asking",
     )
 
     #: If replies are held: what the next one has to wait for, what the last one that is held waits
@@ -178,21 +184,6 @@ class Client:
     turn_bytes: int
 
 
-class KnownScript:
-    """What the core reads of a compiled script."""
-
-    __slots__ = ("is_simple", "is_used", "number", "rules", "sha")
-
-    sha: bytes
-    #: The script's number in its Lua state.
-    number: int
-    rules: Any
-    #: Whether it declares no flags, so nothing has to be checked before it starts.
-    is_simple: bool
-    #: Set by each use.
-    is_used: bool
-
-
 class CallOwner(Protocol):
     """Runs the commands of scripts that need Python."""
 
@@ -207,10 +198,7 @@ class CallOwner(Protocol):
 
 
 class ScriptOwner(Protocol):
-    """Ends scripts, if that needs Python."""
-
-    def end(self) -> None:
-        """End a script that took long or was stopped."""
+    """Knows the errors of scripts."""
 
     def as_error(self, text: bytes, line: int | None, is_counted: bool) -> Exception:
         """The error with which the script has ended."""
@@ -227,20 +215,8 @@ class ScriptCaller:
         """
         return False
 
-    def serve(
-        self,
-        by_text: Mapping[bytes, KnownScript],
-        by_sha: Mapping[bytes, KnownScript],
-        encoder: Any,
-        limit_kb: int,
-    ) -> None:
-        """Run EVAL and EVALSHA for the loop, while Lua uses less memory than `limit_kb`.
-
-        Scripts get replies from `encoder`.
-        """
-
-    def leave(self) -> None:
-        """Undo `serve`, because the Lua state is about to be closed."""
+    def serve(self, limit_kb: int) -> None:
+        """Start scripts, while Lua uses less memory than this."""
 
 
 class Owner(Protocol):
@@ -268,9 +244,6 @@ class Owner(Protocol):
 
     def on_nested_change(self, session: Any, args: list[bytes]) -> None:
         """Record a command that a script or transaction of this client has run in the core."""
-
-    def on_nested_end(self, session: Any, database: Any, dirty_before: int) -> None:
-        """Deliver the effects of a script or transaction."""
 
     def on_reply(self, session: Any, reply: bytes) -> bytes:
         """The output for a client whose transaction has changed what it receives."""
@@ -331,19 +304,6 @@ class Loop:
         of its requests, as integers of 8 bytes.
         """
 
-    def use_channels(
-        self,
-        channels: dict[bytes, Any],
-        patterns: dict[bytes, Any] | None,
-        awake: list[Any],
-        plain: Any,
-    ) -> None:
-        """Send messages to the clients that have subscribed to a channel, and add them to `awake`.
-
-        Those whose `push_encoder` is `plain` get an ordinary array. `patterns` must be empty, or
-        None if there are other nodes that must hear of messages.
-        """
-
     def run(self, session: Client, data: bytes, limit: int = 0) -> bytes:
         """Run requests from the start of `data` and return the replies.
 
@@ -363,12 +323,13 @@ class Loop:
         """
         return ScriptCaller()
 
-    def run_queue(
-        self, session: Client, queue: list[tuple[Any, list[bytes]]], limit: int = 0
-    ) -> bytes:
-        """Run the requests of a transaction, and return their replies; `limit` is as in `run`."""
-        run = self._owner.run_queued
-        replies: list[bytes] = []
+    def run_queue(self, session: Any, queue: list[tuple[Any, list[bytes]]]) -> bytes:
+        """Run the requests of a transaction, and return the array of their replies.
+
+        If that exceeds the client's limit, there is none, and the client is disconnected.
+        """
+        run, limit = self._owner.run_queued, session.reply_room
+        replies = [b"*%d\r\n" % len(queue)]
         size = 0
         for command, args in queue:
             reply = run(session, command, args)

@@ -19,7 +19,7 @@ def join_members(value: Any, longest: int, encode: Callable[[bytes], bytes]) -> 
 def reply_random(call: Call, members: Indexed) -> None:
     """Reply with a random member; null if there is none."""
     if len(members):
-        call.reply_text(members.random_member(call._client.kernel.rng))
+        call.reply_text(members.random_member(call.client.kernel.rng))
     else:
         call.reply_null()
 
@@ -28,7 +28,7 @@ def reply_several(call: Call, members: Any, count: int, with_values: bool) -> No
     """Reply with different random members or, with a negative count, members that can repeat."""
     if count < -REPEATED_PICKS_MAX and len(members):
         raise OUT_OF_RANGE
-    rng = call._client.kernel.rng
+    rng = call.client.kernel.rng
     if not len(members):
         picked = []
     elif count >= 0:

@@ -184,7 +184,7 @@ def reply_all_members(call: Call, members: SetValue) -> None:
 
 def random_member(call: Call, members: SetValue) -> Word:
     """A random member, until the next change; there must be one."""
-    return members.random_member(call._client.kernel.rng)
+    return members.random_member(call.client.kernel.rng)
 
 
 def intersection(sets: list[SetValue]) -> SetValue:

@@ -32,3 +32,8 @@ def decoded(reply: bytes, decoder: Any) -> Any:
 def reply_of_loop(loop: Any, state: Any, args: list[bytes]) -> bytes:
     """The reply to a command that a function calls; none if Python has to run it, as here."""
     return b""
+
+
+def reply_of_lua(caller: Any, chunk: Any, protocol: int, words: list[bytes], keys: int) -> Any:
+    """Run a script, and return its reply or raise its error; None if Python has to, as here."""
+    return None

@@ -22,15 +22,15 @@ cdef size_t replay_writes(Loop loop, Client client, const char *data, size_t len
             ahead -= 1
             count = loop._parse(&next, end)
             found = loop._find(count) if count > 0 else NULL
-            if found == NULL or not found.is_write or not has_native(found):
+            if found == NULL or not found.is_write or found.run == NULL:
                 break
             command = <Executable>found.command
             if (command.first_key <= 0 or not command.low <= count <= command.high
                     or not loop._is_enough(client.db, command, count)):
                 break
-            outcome = run_native(loop, client.db, found, count)
+            outcome = run_in_core(loop, client.db, found, count)
             loop.replies.size = size
-            if outcome == FOR_PYTHON:
+            if outcome == NOT_RUN:
                 break
             if before is not command:
                 started = count_calls(before, started, calls) if calls else started

@@ -11,8 +11,7 @@ cdef enum:
 cdef struct Name:
     char text[NAME_MAX]
     size_t size
-    Native native
-    # The same for commands that are written once; see `calls.pxi`.
+    # Its function, if it runs in the core; see `calls.pxi`.
     void *run
     PyObject *command
     # Whether the loop calls some of its subcommands, and whether it is one itself.
@@ -41,11 +40,6 @@ cdef inline uint32_t name_hash(const char *name, size_t size) noexcept:
     """Upper and lower case differ in one bit, which is ignored here."""
     return ((name[0] & 31) | (name[size - 1] & 31) << 5 | (name[size // 2] & 31) << 3
             ^ <uint32_t>size << 7) % NAMES
-
-
-cdef Native native_of(Executable command):
-    """The native function for a command; NULL if there is none."""
-    return <Native><size_t>NATIVE.get(command.full_name.upper().encode(), 0)
 
 
 cdef inline bint is_foreign(Store store, Word *key) noexcept:
@@ -84,7 +78,7 @@ cdef class Requests:
             entry = self._add_name(name, command)
             for word, child in command.subcommands.items():
                 # Others may do something to their client, which the gate has to know.
-                if not child.first_key and native_of(child) == NULL:
+                if not child.first_key and child.in_core is None:
                     continue
                 part = self._add_name(name + b" " + word, child)
                 if entry != NULL and part != NULL:
@@ -101,7 +95,6 @@ cdef class Requests:
         entry = &self.names[index]
         entry.size = len(name)
         memcpy(entry.text, PyBytes_AS_STRING(name), entry.size)
-        entry.native = native_of(command)
         if command.in_core is not None:
             entry.run = <void *>(<CoreCommand>command.in_core).run
         entry.command, entry.is_write = <PyObject *>command, command.is_write
@@ -228,11 +221,11 @@ cdef class Requests:
             return True
         if not self._serves(command, count):
             return False
-        client.asking = False
+        client.was_asking, client.asking = client.asking, False
         return True
 
     cdef inline bint _is_enough(self, Store store, Executable command, int count) noexcept:
-        """Whether a native function reports all that the consumers of effects need."""
+        """Whether a core command reports all that the consumers of effects need."""
         return not (self.effects.wants_all or (
             self.effects.wants_events and command.is_write
             and self._is_marked(store, command, count)))

@@ -1,4 +1,14 @@
-"""Runs the commands that are written once: for the loop, and for Python."""
+"""Runs the commands in the core: for the loop, and for Python."""
+
+cdef enum Outcome:
+    FAILED = -1
+    # Nothing has happened. Python calls the same function, and records its events or its error.
+    NOT_RUN = 0
+    READ = 1
+    # The request is propagated as it was received.
+    CHANGED = 2
+    # The function itself has added what is propagated.
+    ENCODED = 3
 
 
 cdef list requests_in(Buffer *text):
@@ -90,7 +100,7 @@ cdef Outcome run_in_core(Loop loop, Store store, Name *found, int count) except 
         if store.effects.dirty == dirty:
             PyErr_Clear()
             store.hits, store.misses = hits, misses
-            return FOR_PYTHON
+            return NOT_RUN
         reply_failure(loop, found, count)
         loop._note_change(store, <Executable>found.command)
         return CHANGED
@@ -98,7 +108,7 @@ cdef Outcome run_in_core(Loop loop, Store store, Name *found, int count) except 
         # Without a reply, the command has to wait, or needs Python for something else.
         if loop.replies.size == start and not loop.replies.bounds.is_exceeded:
             store.hits, store.misses = hits, misses
-            return FOR_PYTHON
+            return NOT_RUN
         return READ
     if store.effects.wants_events and store.effects.dirty != dirty:
         loop._note_change(store, <Executable>found.command)
@@ -122,14 +132,3 @@ cdef int reply_failure(Loop loop, Name *found, int count) except -1:
         loop._reply(loop.client, loop.owner.on_failure(
             loop.client, <Executable>found.command, loop._arguments(count), failure))
     return 0
-
-
-cdef inline bint has_native(Name *found) noexcept:
-    return found.run != NULL or found.native != NULL
-
-
-cdef inline Outcome run_native(Loop loop, Store store, Name *found, int count) except FAILED:
-    """Run a command without Python, if possible; its changes need no events."""
-    if found.run != NULL:
-        return run_in_core(loop, store, found, count)
-    return FOR_PYTHON if found.native == NULL else found.native(loop, store, count)

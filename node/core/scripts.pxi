@@ -1,4 +1,4 @@
-"""EVAL, EVALSHA and `redis.call` without Python: scripts use the same native functions as clients.
+"""Starts scripts, and runs their commands without Python, with the same functions as for clients.
 
 Lua belongs to the package `lupa`, whose module exports Lua's C functions. They are looked up when a
 Lua state is created. If that fails, scripts call Python instead.
@@ -31,6 +31,8 @@ cdef struct Lua:
     int (*toboolean)(void *, int) noexcept
     int (*gc)(void *, int, int) noexcept
     int (*checkstack)(void *, int) noexcept
+    Allocate (*getallocf)(void *, void **) noexcept
+    void (*setallocf)(void *, Allocate, void *) noexcept
 
 cdef Lua lua
 cdef const char *START = b"clustrio.start"
@@ -50,8 +52,6 @@ cdef enum:
     # Lua has room for no reply of more bytes, because it holds them twice: `_SCRIPT_BYTES`.
     REPLY_BYTES = 134217728
     COUNT_KB = 3
-    # `Audience.ALL`
-    EVERYBODY = 3
 
 
 cdef bint find_lua(bytes path):
@@ -63,19 +63,13 @@ cdef bint find_lua(bytes path):
     for name in (b"gettop", b"settop", b"type", b"replace", b"tonumber", b"tolstring",
                  b"touserdata", b"pushnil", b"pushboolean", b"pushnumber", b"pushlstring",
                  b"pushlightuserdata", b"pushcclosure", b"createtable", b"setfield", b"rawseti",
-                 b"getfield", b"pcall", b"toboolean", b"gc", b"checkstack"):
+                 b"getfield", b"pcall", b"toboolean", b"gc", b"checkstack", b"getallocf",
+                 b"setallocf"):
         function[0] = dlsym(library, b"lua_" + name)
         if function[0] == NULL:
             return False
         function += 1
     return True
-
-
-cdef class KnownScript:
-    cdef public bytes sha
-    cdef public object rules
-    cdef public int number
-    cdef public bint is_simple, is_used
 
 
 cdef class ScriptCaller:
@@ -85,7 +79,6 @@ cdef class ScriptCaller:
     cdef ScriptState state
     # These do everything that needs Python.
     cdef object calls, owner
-    cdef object encoder
     # The main thread of Lua, and the limit for its memory.
     cdef void *main
     cdef int limit_kb
@@ -105,107 +98,44 @@ cdef class ScriptCaller:
         lua.setfield(<void *>thread, LUA_GLOBALS, serve)
         return True
 
-    def serve(self, dict by_text not None, dict by_sha not None, encoder, int limit_kb):
-        """Run EVAL and EVALSHA for the loop. The dicts contain the scripts."""
-        if self.main != NULL:
-            self.encoder, self.limit_kb = encoder, limit_kb
-            self.loop.scripts, self.loop.by_text, self.loop.by_sha = self, by_text, by_sha
+    def serve(self, int limit_kb):
+        self.limit_kb = limit_kb
 
-    def leave(self):
-        """Undo `serve`, because the Lua state is about to be closed."""
-        if self.loop.scripts is self:
-            self.loop.scripts = None
-        self.main = NULL
-
-    cdef Outcome start(self, dict scripts, int count) except FAILED:
-        """Run a script for the client of the loop, unless Python has to prepare something."""
-        cdef Loop loop = self.loop
-        cdef ScriptState state = self.state
-        cdef Client client = loop.client
-        cdef Store database = client.db
-        cdef Signals effects = loop.effects
+    cdef bytes start(self, int number, int protocol, list words, int keys_count):
+        """Run a script, and return its reply; None if Python has to make room for its words."""
         cdef void *L = self.main
-        cdef int64_t keys_count = 0, dirty = effects.dirty, started
-        cdef int protocol = 2 if client.encoder is self.encoder else 3
         cdef size_t size = 0
-        cdef KnownScript script
-        cdef object encoder = client.encoder
-        cdef list args
-        cdef int index, top = lua.gettop(L)
-        cdef bint may_block = client.may_block
-        if (not parse_int(loop.words[2].at, loop.words[2].size, &keys_count)
-                or not 0 <= keys_count <= count - 3 or state.session is not None):
-            return FOR_PYTHON
+        cdef int index, count = <int>len(words), top = lua.gettop(L)
         for index in range(3, count):
-            size += loop.words[index].size
-        script = scripts.get(PyBytes_FromStringAndSize(loop.words[1].at, loop.words[1].size))
-        if (script is None or not script.is_simple or size > PASSED_BYTES
-                or lua.gc(L, COUNT_KB, 0) > self.limit_kb or not lua.checkstack(L, 20)
-                or loop.slot_use is not None):
-            return FOR_PYTHON
-        loop._hand_on()
-        args = loop._arguments(count)
-        script.is_used = True
-        state.session, state.name, state.words, state.rules = client, script.sha, args, script.rules
-        state.is_function = state.read_only = state.has_written = state.must_stop = False
-        state.is_abandoned = state.is_asking = False
-        state.in_any_slot = True
-        state.is_plain = (loop.served is None and not effects.observed
-                          and not loop.budget.is_limited and client.rights is None)
-        state.slot = None
-        state.started_ns = state.moment_us = 0
-        client.is_in_script = True
-        client.may_block = False
-        client.encoder = self.encoder
-        effects.depth += 1
+            size += PyBytes_GET_SIZE(words[index])
+        if (size > PASSED_BYTES or count > WORDS_MAX or lua.gc(L, COUNT_KB, 0) > self.limit_kb
+                or not lua.checkstack(L, 20)):
+            return None
         lua.getfield(L, LUA_REGISTRY, START)
-        lua.pushnumber(L, script.number)
+        lua.pushnumber(L, number)
         lua.pushnumber(L, protocol)
-        push_words(L, &loop.words[3], <int>keys_count)
-        push_words(L, &loop.words[3 + keys_count], count - 3 - <int>keys_count)
-        started = now_ns()
-        index = lua.pcall(L, 4, 4, 0)
-        started = now_ns() - started
-        effects.depth -= 1
-        effects.audience = EVERYBODY
-        client.db, client.encoder, client.may_block = database, encoder, may_block
-        if state.is_late or state.is_abandoned:
-            self.owner.end()
-        else:
-            client.is_in_script = False
-            state.session = None
-        self._reply(L, client, args, index)
-        lua.settop(L, top)
-        if effects.pending or (effects.is_fed and effects.dirty != dirty):
-            loop.owner.on_nested_end(client, database, dirty)
-        if started >= SLOW_NS:
-            loop.owner.on_slow(client, client.last_command, args, started)
-        loop._use_client(client)
-        return READ
+        push_words(L, words, 3, 3 + keys_count)
+        push_words(L, words, 3 + keys_count, count)
+        try:
+            return self._result(L, lua.pcall(L, 4, 4, 0))
+        finally:
+            lua.settop(L, top)
 
-    cdef int _reply(self, void *L, Client client, list args, int failure) except -1:
-        """Add the reply for the four results of the sandbox, or for an error outside of it."""
-        cdef Loop loop = self.loop
+    cdef bytes _result(self, void *L, int failure):
+        """The reply for the four results of the sandbox; raises the error that they describe."""
         cdef size_t size = 0
-        cdef const char *text = lua.tolstring(L, -1 if failure else -3, &size)
-        cdef bytes reply
-        cdef object line = 1
-        cdef bint is_counted = False
-        if not failure and lua.type(L, -4) == LUA_NIL:
-            add(&loop.replies, text, size)
-        elif not failure and lua.toboolean(L, -4):
-            add_bulk(&loop.replies, text, size)
-        else:
-            reply = b"" if text == NULL else PyBytes_FromStringAndSize(text, size)
-            if failure:
-                reply = b"ERR " + reply
-            else:
-                line = None if lua.type(L, -2) == LUA_NIL else <int>lua.tonumber(L, -2)
-                is_counted = lua.toboolean(L, -1)
-            reply = loop.owner.on_failure(client, client.last_command, args,
-                                          self.owner.as_error(reply, line, is_counted))
-            add(&loop.replies, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
-        return 0
+        cdef const char *at = lua.tolstring(L, -1 if failure else -3, &size)
+        if failure:
+            raise self.owner.as_error(
+                b"ERR " + (b"" if at == NULL else PyBytes_FromStringAndSize(at, size)), 1, False)
+        if lua.type(L, -4) == LUA_NIL:
+            return PyBytes_FromStringAndSize(at, size)
+        if lua.toboolean(L, -4):
+            return bulk_of(at, size)
+        raise self.owner.as_error(
+            b"" if at == NULL else PyBytes_FromStringAndSize(at, size),
+            None if lua.type(L, -2) == LUA_NIL else <int>lua.tonumber(L, -2),
+            <bint>lua.toboolean(L, -1))
 
     cdef int _call(self, void *L) except -1:
         """Run the command on the stack, and push its result for `take` in the sandbox."""
@@ -247,7 +177,7 @@ cdef bint run_nested(Loop loop, ScriptState state, int count) except -1:
     cdef Bounds outer = loop.replies.bounds
     cdef size_t start = loop.replies.size
     cdef bint is_exceeded
-    if client.gated or found == NULL or not has_native(found):
+    if client.gated or found == NULL or found.run == NULL:
         return False
     command = <Executable>found.command
     if (not command.in_scripts or not may_call(client, command)
@@ -261,16 +191,15 @@ cdef bint run_nested(Loop loop, ScriptState state, int count) except -1:
             or not loop._is_enough(client.db, command, count)):
         return False
     started = now_ns()
-    loop.script_state = state
     loop._use_client(client)
     # The limit of the client does not apply to what its script reads.
     loop.replies.bounds = Bounds(start, 0, start + REPLY_BYTES, False)
     try:
-        outcome = run_native(loop, client.db, found, count)
+        outcome = run_in_core(loop, client.db, found, count)
         is_exceeded = loop.replies.bounds.is_exceeded
     finally:
         loop.replies.bounds = outer
-    if outcome == FOR_PYTHON:
+    if outcome == NOT_RUN:
         return False
     if command.is_write:
         state.has_written = True
@@ -311,51 +240,49 @@ cdef int call_from_lua(void *L) noexcept with gil:
 cdef int serve_from_lua(void *L) noexcept:
     """Called once by the main thread, with the function that runs a script."""
     cdef ScriptCaller caller = <ScriptCaller>lua.touserdata(L, LUA_FIRST_UPVALUE)
+    cdef LuaMemory *memory = <LuaMemory *>calloc(1, sizeof(LuaMemory))
+    if memory != NULL:
+        memory.allocate, memory.last = lua.getallocf(L, &memory.owner), L
+        lua.setallocf(L, allocate_for_lua, memory)
     caller.main = L
     lua.setfield(L, LUA_REGISTRY, START)
     return 0
 
 
-cdef Outcome native_eval(Loop loop, Store store, int count) except FAILED:
-    return FOR_PYTHON if loop.scripts is None else loop.scripts.start(loop.by_text, count)
+cdef object reply_of_lua(any_caller, chunk, int protocol, list words, int keys_count):
+    cdef ScriptCaller caller = any_caller if isinstance(any_caller, ScriptCaller) else None
+    if caller is None or caller.main == NULL or type(chunk) is not int:
+        return None
+    return caller.start(chunk, protocol, words, keys_count)
 
 
-cdef Outcome native_evalsha(Loop loop, Store store, int count) except FAILED:
-    return FOR_PYTHON if loop.scripts is None else loop.scripts.start(loop.by_sha, count)
+cdef bytes bulk_of(const char *at, size_t size):
+    cdef char head[24]
+    cdef int length = digits(head + 24, size)
+    cdef bytes reply = PyBytes_FromStringAndSize(NULL, length + size + 5)
+    cdef char *to = PyBytes_AS_STRING(reply)
+    to[0] = c"$"
+    memcpy(to + 1, head + 24 - length, length)
+    memcpy(to + 1 + length, b"\r\n", 2)
+    memcpy(to + 3 + length, at, size)
+    memcpy(to + 3 + length + size, b"\r\n", 2)
+    return reply
 
 
-cdef Outcome native_time(Loop loop, Store store, int count) except FAILED:
-    """For scripts, time stands still."""
-    cdef ScriptState state = loop.script_state
-    cdef bint is_script = state is not None and state.session is not None
-    cdef int64_t now_us = state.moment_us if is_script else 0
-    if is_script and state.is_late:
-        return FOR_PYTHON
-    if not now_us:
-        if loop.clock.is_of_system:
-            now_us = now_ns(CLOCK_REALTIME) // 1000
-        else:
-            now_us = loop.clock.unix_time_us()
-    if is_script:
-        state.moment_us = now_us
-    add(&loop.replies, b"*2\r\n", 4)
-    add_bulk_number(&loop.replies, now_us // 1000000)
-    add_bulk_number(&loop.replies, now_us % 1000000)
-    return READ
-
-
-cdef void push_words(void *L, Word *words, int count) noexcept:
+cdef int push_words(void *L, list words, int start, int stop) except -1:
     """Push a table of strings."""
     cdef int index
-    lua.createtable(L, count, 0)
-    for index in range(count):
-        lua.pushlstring(L, words[index].at, words[index].size)
-        lua.rawseti(L, -2, index + 1)
+    lua.createtable(L, stop - start, 0)
+    for index in range(start, stop):
+        word = words[index]
+        lua.pushlstring(L, PyBytes_AS_STRING(word), PyBytes_GET_SIZE(word))
+        lua.rawseti(L, -2, index - start + 1)
+    return 0
 
 
 cdef int are_words(void *L, int count) except -1:
     """Whether all arguments are strings or numbers; converts the numbers as Redis does."""
-    cdef char text[40]
+    cdef char text[NUMBER_MAX]
     cdef bytes unusual
     cdef double number
     cdef int index, size, kind
@@ -364,8 +291,10 @@ cdef int are_words(void *L, int count) except -1:
         if kind == LUA_NUMBER:
             number = lua.tonumber(L, index)
             if -1e15 < number < 1e15 and number == <double><int64_t>number:
-                size = digits(text + 40, <int64_t>number)
-                lua.pushlstring(L, text + 40 - size, size)
+                size = digits(text + NUMBER_MAX, <int64_t>number)
+                lua.pushlstring(L, text + NUMBER_MAX - size, size)
+            elif number == number:
+                lua.pushlstring(L, text, write_double(text, number))
             else:
                 unusual = format_double_passed(number)
                 lua.pushlstring(L, PyBytes_AS_STRING(unusual), PyBytes_GET_SIZE(unusual))

@@ -96,6 +96,7 @@ cdef class Executable:
     cdef public int64_t low, direct_high, high, quick_high
     cdef public int first_key, last_key, key_step
     cdef public bint keeps_asking, can_queue, in_scripts, is_write, sees_data
+    cdef public bint runs_queue
 
 
 cdef class Plane:
@@ -113,9 +114,11 @@ cdef class Client:
     cdef public frozenset rights
     cdef public bint gated, only_queues, asking, close_after_reply, close_now, is_direct
     cdef public bint may_block, is_in_script, queue_broken, is_watching, is_midway
+    cdef public bint is_subscribed, was_asking
     # Whether a reply of this pass is for this client.
     cdef bint is_answered
     # Whether Python has to continue, or begin, with something that it has sent in this pass.
     cdef bint is_left
     cdef public int descriptor
-    cdef public int64_t last_request_ms, turn_bytes, awaited, owed_pass, owed_bytes
+    cdef public int64_t last_request_ms, turn_bytes, awaited, owed_pass, owed_bytes, moment_us
+    cdef public object channels

@@ -75,6 +75,11 @@ cdef class Table:
 
     # --- finding keys -----------------------------------------------------------------------------
 
+    cdef inline bint is_dead(self, Entry *entry) noexcept:
+        """A key still exists in the millisecond of its expiry time."""
+        return (entry.shape & MORTAL and end_ms_of(entry) < self.clock.now_ms
+                and not self.clock.is_replaying)
+
     cdef Place find(self, const char *key, size_t size) noexcept:
         """Find a key, which may have expired."""
         cdef Place place
@@ -95,10 +100,7 @@ cdef class Table:
                 entry = entry_of(word)
                 if key_size(entry) == size and not memcmp(key_of(entry), key, size):
                     place.entry = entry
-                    # A key still exists in the millisecond of its expiry time.
-                    place.is_expired = (
-                        entry.shape & MORTAL and end_ms_of(entry) < self.clock.now_ms
-                        and not self.clock.is_replaying)
+                    place.is_expired = self.is_dead(entry)
                     break
             place.index += 1
         return place
@@ -296,24 +298,25 @@ cdef class Table:
                 slot += 1
         return SLOT_COUNT
 
-    def scan_slot(self, uint32_t slot, uint64_t threshold, uint64_t count):
+    cdef int64_t gather(
+            self, uint32_t slot, uint64_t threshold, uint64_t count, Buffer *entries) except -1:
+        """Add about `count` entries of a slot from a threshold on; returns the next one, or 0."""
         cdef Slot *table = &self.slots[slot % SLOT_COUNT]
-        cdef uint64_t hash, last = threshold
+        cdef uint64_t hash, last = threshold, found = 0
         cdef uint32_t index
-        found = []
+        cdef Entry *entry
         if threshold >> HASH_BITS:
-            return 0, found
+            return 0
         for index in range(home_of(table, threshold), table.room):
-            if not table.words[index]:
-                continue
             hash = table.words[index] >> HASH_SHIFT
-            if hash < threshold:
+            if not table.words[index] or hash < threshold:
                 continue
-            if hash != last and <uint64_t>len(found) >= count:
-                return hash, found
-            last = hash
-            found.append(key_object(entry_of(table.words[index])))
-        return 0, found
+            if hash != last and found >= count:
+                return hash
+            last, found, entry = hash, found + 1, entry_of(table.words[index])
+            prefetch(entry)
+            add(entries, <char *>&entry, sizeof(entry))
+        return 0
 
     def take_slots(self, slots=None):
         cdef Removed removed = Removed(SLOT_COUNT if slots is None else len(slots))

@@ -1,26 +1,4 @@
-"""The commands that need no Python.
-
-Each function does the same as the Python function for its command, in the usual cases. If it meets
-anything else (an expired key, a collection, an option, an error), it returns `FOR_PYTHON` before it
-has changed anything, and the Python function does all the work. So these functions contain no error
-messages.
-"""
-
-cdef enum Outcome:
-    FAILED = -1
-    # Nothing has happened yet.
-    FOR_PYTHON = 0
-    READ = 1
-    # The request is propagated as it was received.
-    CHANGED = 2
-    # The function itself has added what is propagated.
-    ENCODED = 3
-
-cdef enum:
-    # Slots with more keys are scanned in several steps.
-    SCANNED_KEYS = 256
-
-ctypedef Outcome (*Native)(Loop loop, Store store, int count) except FAILED
+"""Integers and options in words, and words as Python objects."""
 
 
 cdef bint parse_int(const char *at, size_t size, int64_t *number) noexcept:
@@ -41,13 +19,6 @@ cdef bint parse_int(const char *at, size_t size, int64_t *number) noexcept:
     return True
 
 
-cdef Outcome native_ping(Loop loop, Store store, int count) except FAILED:
-    if count != 1:
-        return FOR_PYTHON
-    add(&loop.replies, b"+PONG\r\n", 7)
-    return READ
-
-
 cdef int add_bulk_number(Buffer *buffer, int64_t number) except -1:
     cdef char text[24]
     cdef int size = digits(text + 24, number)
@@ -63,38 +34,18 @@ cdef inline bint add_numbers(int64_t *number, int64_t more) noexcept:
     return True
 
 
-cdef Outcome native_scan(Loop loop, Store store, int count) except FAILED:
-    """Return keys that have not expired; like `scan_database` without any filter."""
-    cdef Word *words = loop.words
-    cdef int64_t cursor = 0, left = 10
-    cdef uint64_t threshold
-    cdef uint32_t slot
-    cdef char text[24]
-    cdef int size
-    cdef list found = []
-    if (not parse_int(words[1].at, words[1].size, &cursor) or cursor < 0 or count not in (2, 4)
-            or (count == 4 and not (is_word(&words[2], b"COUNT")
-                                    and parse_int(words[3].at, words[3].size, &left)))
-            or not 0 < left <= QUICK_PIECES):
-        return FOR_PYTHON
-    slot, threshold = store.next_filled(cursor % SLOT_COUNT), cursor // SLOT_COUNT
-    if slot != cursor % SLOT_COUNT:
-        threshold = 0
-    while slot < SLOT_COUNT and left > 0:
-        threshold, keys = store.scan_slot(slot, threshold, max(left, SCANNED_KEYS))
-        found += keys
-        left -= len(keys)
-        if threshold:
-            break
-        slot = store.next_filled(slot + 1)
-    if store.lifetime_count:
-        for key in found:
-            if store.find_object(key).is_expired:
-                return FOR_PYTHON
-    size = digits(text + 24, threshold * SLOT_COUNT + slot if slot < SLOT_COUNT else 0)
-    add(&loop.replies, b"*2\r\n", 4)
-    add_bulk(&loop.replies, text + 24 - size, size)
-    add_number(&loop.replies, c"*", len(found))
-    for key in found:
-        add_object(&loop.replies, key)
-    return READ
+cdef bint is_word(Word *word, const char *upper) noexcept:
+    """Whether an option has this name, in any case."""
+    cdef size_t index
+    cdef char letter
+    for index in range(word.size):
+        letter = word.at[index]
+        if c"a" <= letter <= c"z":
+            letter -= 32
+        if upper[index] == 0 or letter != upper[index]:
+            return False
+    return upper[word.size] == 0
+
+
+cdef inline bytes object_of(Word *word):
+    return PyBytes_FromStringAndSize(word.at, word.size)

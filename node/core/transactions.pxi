@@ -1,17 +1,4 @@
-"""MULTI and EXEC: queued requests run through the same native functions as all others."""
-
-
-cdef Outcome native_multi(Loop loop, Store store, int count) except FAILED:
-    cdef Client client = loop.client
-    client.queue = []
-    client.gated = client.only_queues = True
-    add(&loop.replies, b"+OK\r\n", 5)
-    return READ
-
-
-cdef Outcome native_exec(Loop loop, Store store, int count) except FAILED:
-    """Without MULTI, this is an error. For the others, see `run_transaction`."""
-    return FOR_PYTHON
+"""Transactions: their requests are queued without Python, and run like all others."""
 
 
 cdef bint queue_request(Loop loop, Client client, Executable command, int count) except -1:
@@ -27,46 +14,12 @@ cdef bint queue_request(Loop loop, Client client, Executable command, int count)
     return True
 
 
-cdef bint run_transaction(Loop loop, Client client, Name *found, int count) except -1:
-    """Run EXEC for a client that has only queued requests; returns False if Python has to."""
-    cdef Signals effects = loop.effects
-    cdef Executable command = <Executable>found.command
-    cdef Store database = client.db
-    cdef int64_t dirty = effects.dirty, started = now_ns()
-    cdef list queue = client.queue
-    cdef size_t start = loop.replies.size
-    cdef bytes reply
-    if (found.native != native_exec or not command.low <= count <= command.high
-            or client.queue_broken or client.is_watching
-            or loop.slot_use is not None
-            or (loop.served is not None and not serves_all(loop, queue))
-            or (loop.budget.is_limited and loop.budget.used_bytes > loop.budget.limit_bytes)):
-        return False
-    loop._hand_on()
-    client.last_command = command
-    client.awaited = ALL_WRITES
-    client.queue = None
-    client.gated = client.only_queues = client.may_block = False
-    effects.depth += 1
-    try:
-        add_number(&loop.replies, c"*", len(queue))
-        run_queue(loop, client, queue)
-    finally:
-        effects.depth -= 1
-        client.may_block = True
-    if effects.pending or (effects.is_fed and effects.dirty != dirty):
-        loop.owner.on_nested_end(client, database, dirty)
-    if (client.gated or client.outbox) and not loop.replies.bounds.is_exceeded:
-        # A request has changed what this client receives.
-        reply = PyBytes_FromStringAndSize(loop.replies.at + start, loop.replies.size - start)
-        loop.replies.size = start
-        reply = loop.owner.on_reply(client, reply)
-        add(&loop.replies, PyBytes_AS_STRING(reply), PyBytes_GET_SIZE(reply))
-    started = now_ns() - started
-    command.statistics.count(started, 1)
-    if started >= SLOW_NS:
-        loop.owner.on_slow(client, command, [b"EXEC"], started)
-    return True
+cdef bint may_execute(Loop loop, Client client, Executable command, int count) except -1:
+    """Whether a request is EXEC, and needs no more checks than its queued requests have had."""
+    return (command.runs_queue and command.low <= count <= command.high
+            and not client.queue_broken and not client.is_watching and loop.slot_use is None
+            and (loop.served is None or serves_all(loop, client.queue))
+            and not (loop.budget.is_limited and loop.budget.used_bytes > loop.budget.limit_bytes))
 
 
 cdef int run_queue(Loop loop, Client client, list queue) except -1:
@@ -82,7 +35,7 @@ cdef int run_queue(Loop loop, Client client, list queue) except -1:
         if command is not previous:
             started = count_calls(previous, started, calls) if calls else now_ns()
             calls, previous = 0, command
-        outcome = FOR_PYTHON
+        outcome = NOT_RUN
         if (not client.gated and loop.slot_use is None and may_call(client, command)
                 # In a cluster, some commands have to check more if only they know their keys.
                 and (loop.served is None or command.first_key != -1)
@@ -90,9 +43,9 @@ cdef int run_queue(Loop loop, Client client, list queue) except -1:
                 and loop._is_enough(client.db, command, len(args)) and not (
                     loop.budget.is_limited and loop.budget.used_bytes > loop.budget.limit_bytes)):
             found = loop._look_up(&loop.words[0])
-            if found != NULL and found.command == <PyObject *>command:
-                outcome = run_native(loop, client.db, found, <int>len(args))
-        if outcome == FOR_PYTHON:
+            if found != NULL and found.command == <PyObject *>command and found.run != NULL:
+                outcome = run_in_core(loop, client.db, found, <int>len(args))
+        if outcome == NOT_RUN:
             if calls:
                 count_calls(previous, started, calls)
             calls, previous = 0, None
@@ -110,7 +63,7 @@ cdef int run_queue(Loop loop, Client client, list queue) except -1:
 
 
 cdef bint use_words(Loop loop, list args) except -1:
-    """Make the native functions work on these arguments, which must outlive the call."""
+    """Make the core commands work on these arguments, which must outlive the call."""
     cdef bytes word
     cdef int index = 0
     if len(args) > WORDS_MAX:
@@ -146,7 +99,7 @@ cdef bint serves_all(Loop loop, list queue) except -1:
 
 
 cdef int record_change(Loop loop, Client client, Outcome outcome, list args) except -1:
-    """Record what a native function has changed for a script or transaction."""
+    """Record what a core command has changed for a script or transaction."""
     cdef bytes data
     cdef const char *at
     cdef const char *end

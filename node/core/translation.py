@@ -5,7 +5,7 @@ as it is. For the compiled core, `setup.py` collects these functions in `command
 that they use of these modules: other functions and constants. What they import from `errors` is
 imported there, too, and the compiled core has everything that they import from `core`.
 
-The classes of `frames.py` follow them, with their fields as those of C structures.
+`frames.py` and `messages.py` follow them; the fields of their classes are those of C structures.
 
 `int` becomes a 64-bit integer, `float` a double, and `bool` a C boolean.
 """
@@ -26,7 +26,10 @@ _FAILURES = {
 }
 
 #: Types that mean the same in Cython. Everything else in a class is just an object there.
-_SAME = {"bytes", "list", "tuple", "ArgumentReader", "Client", "Frame", "ScriptState"}
+_SAME = {
+    *("bytes", "dict", "list", "tuple", "ArgumentReader", "Channels", "Client", "Frame"),
+    *("KnownScript", "LuaState", "ScriptState", "Signals"),
+}
 #: The rest of the core does without these checks, which Python always makes.
 _CHECKS = [f"@cython.{check}(True)" for check in ("boundscheck", "wraparound", "nonecheck")]
 
@@ -106,7 +109,7 @@ class _Family(ast.NodeTransformer):
         self._locals, self._declared = _names_of(function), {}
         returned = _type_of(function.returns)
         parameters = ", ".join(
-            f"{_TYPES.get(kind, kind)} {argument.arg}"
+            f"{_TYPES.get(kind, kind.partition('[')[0])} {argument.arg}"
             for argument in function.args.args
             for kind in [_type_of(argument.annotation)]
         )

@@ -12,9 +12,9 @@ A command in `node/commands/` runs in the core if it is declared like this:
 It is written once. The plain core runs it as it is, with the classes of this module. The compiled
 core contains it, too, translated to C (see `translation`), with those of `calls.pxi`.
 
-Such a function sees words, the values of keys, and a reply, and nothing else. It must check all
-arguments before it changes anything. Its integers have 64 bits, and it has no Python objects: no
-lists, no closures, no text formatting.
+Such a function sees words, the values of keys, its client and a reply. It must check all arguments
+before it changes anything. Its integers have 64 bits, it can have no closures, and it stays fast
+only without Python objects: no lists, no text formatting.
 """
 
 from collections.abc import Callable, Iterable
@@ -104,12 +104,12 @@ class Call:
 
     __slots__ = (
         "_chosen",
-        "_client",
         "_instead",
         "_is_write",
         "_opened",
         "_replies",
         "_store",
+        "client",
         "count",
         "is_missing",
         "is_resp3",
@@ -118,7 +118,7 @@ class Call:
     )
 
     def __init__(self, client: Any, words: list[bytes], is_write: bool) -> None:
-        self._client, self._is_write = client, is_write
+        self.client, self._is_write = client, is_write
         self._store = client.db
         self._replies: list[bytes] = []
         self._opened: list[_Opened] = []
@@ -184,7 +184,11 @@ class Call:
 
     def draw(self, below: int) -> int:
         """A random number from 0 on; `below` has at most 32 bits."""
-        return int(self._client.kernel.rng.randrange(below))
+        return int(self.client.kernel.rng.randrange(below))
+
+    def time_us(self) -> int:
+        """The exact time; Unix microseconds."""
+        return int(self._store.clock.unix_time_us())
 
     # --- replies ----------------------------------------------------------------------------------
 
@@ -207,11 +211,11 @@ class Call:
         self._replies += map(bulk, texts)
 
     def reply_null(self) -> None:
-        self._replies.append(self._client.encoder.null)
+        self._replies.append(self.client.encoder.null)
 
     def reply_null_array(self) -> None:
         """What replaces a missing array."""
-        self._replies.append(self._client.encoder.null_array)
+        self._replies.append(self.client.encoder.null_array)
 
     def reply_array(self, size: int) -> None:
         """The start of an array; its elements follow."""
@@ -284,11 +288,11 @@ class Call:
 
     def is_in_script(self) -> bool:
         """Whether a script runs the command, so that its reply must be the same on all nodes."""
-        return bool(self._client.is_in_script)
+        return bool(self.client.is_in_script)
 
     def is_lazy(self) -> bool:
         """Whether expired keys are to be deleted with UNLINK."""
-        return bool(self._client.kernel.config.lazyfree_lazy_expire)
+        return bool(self.client.kernel.config.lazyfree_lazy_expire)
 
     def string(self, index: int) -> Word:
         """The string of a key; empty if it is missing (`is_missing`)."""
@@ -332,11 +336,11 @@ class Call:
 
     def check_length(self, size: int) -> None:
         """Raise an error if a string would become too long."""
-        check_length(self._client, size)
+        check_length(self.client, size)
 
     def fits(self, size: int) -> bool:
         """Whether a string may be so long."""
-        return bool(size <= self._client.kernel.config.proto_max_bulk_len)
+        return bool(size <= self.client.kernel.config.proto_max_bulk_len)
 
     def edit(self, index: int, old: Word, size: int) -> Word:
         """The string of an open key for `set_byte`, extended with zeros to at least this size."""
@@ -372,7 +376,7 @@ class Call:
             return False
         store.delete(key)
         if type(value) is not bytes:
-            self._client.kernel.garbage.free_later(value)
+            self.client.kernel.garbage.free_later(value)
         store.changed(key, "g", event)
         return True
 
@@ -409,7 +413,7 @@ class Call:
         value = store.typed_for_write(key, kind) if self._is_write else store.typed(key, kind)
         self.is_missing = value is None
         if value is None:
-            value = kind(limits=self._client.kernel.limits)  # type: ignore[call-arg]
+            value = kind(limits=self.client.kernel.limits)  # type: ignore[call-arg]
         self._opened.append(_Opened(key, value, letter, is_new=self.is_missing))
         return value  # type: ignore[no-any-return]
 
@@ -466,8 +470,8 @@ class Call:
         if self._instead:
             self._store.effects.propagate_instead(self._store.index, *self._instead)
         reply = b"".join(self._replies)
-        room: int = self._client.reply_room
-        return self._client.refuse_reply() if room and len(reply) > room else reply
+        room: int = self.client.reply_room
+        return self.client.refuse_reply() if room and len(reply) > room else reply
 
 
 class CoreCommand:

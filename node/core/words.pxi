@@ -75,7 +75,7 @@ cdef class Words:
     cdef readonly int count
     cdef Buffer *replies
     cdef Store store
-    cdef Client client
+    cdef readonly Client client
     cdef readonly bint is_resp3
     cdef readonly int64_t now_ms
     cdef const char *null
@@ -121,6 +121,11 @@ cdef class Words:
         if not add_numbers(&one, other):
             raise INCREMENT_OVERFLOW
         return one
+
+    cdef int64_t time_us(self) except? -1:
+        if self.store.clock.is_of_system:
+            return now_ns(CLOCK_REALTIME) // 1000
+        return self.store.clock.unix_time_us()
 
     cdef inline int choose(self, int index) except -1:
         cdef int room = 2 * self.choice_room + 16

@@ -6,6 +6,7 @@ from typing import Protocol
 from ...slots.hashing import SLOT_COUNT
 from ...slots.randomness import Generator
 from ..config import Config
+from ..core import Channels
 from ..data.clock import Clock
 from ..data.keyspace import Keyspace
 from ..data.lazyfree import LazyFree
@@ -53,5 +54,7 @@ class Kernel:
         self.own_slot_count: Callable[[], int] = lambda: SLOT_COUNT
         #: Frees large objects in small steps.
         self.garbage = LazyFree(timer)
+        #: Filled in by `PubSub`.
+        self.channels = Channels()
         self.run_id = b"%040x" % rng.getrandbits(160)
         self.records = Records(clock, config.is_sensitive)

@@ -35,7 +35,7 @@ class ForEachNode:
     """Stands for a function that `make` creates from the parts of a node, when it is bound."""
 
     def __init__(self, make: Callable[..., Callable[..., Any]]) -> None:
-        self.make = make
+        self.make, self.__doc__ = make, make.__doc__
 
     def __call__(self, *words: object) -> Any:
         raise TypeError("this function has to be bound to a node first")

@@ -450,12 +450,11 @@ class Command(Executable):
         self.spec = spec
         self.full_name = spec.full_name
         self.flags, self.traits = spec.flags, spec.traits
-        self.low = abs(spec.arity)
-        self.high = spec.high
-        self.quick_high = spec.quick_high
-        self.direct_high = spec.direct_high
+        self.low, self.high = abs(spec.arity), spec.high
+        self.quick_high, self.direct_high = spec.quick_high, spec.direct_high
         self.first_key, self.last_key, self.key_step = spec.key_range
         self.keeps_asking = Trait.BEGINS_TRANSACTION in spec.traits
+        self.runs_queue = Trait.RUNS_TRANSACTION in spec.traits
         self.is_write = spec.is_write
         self.can_queue = spec.can_queue
         self.in_scripts = spec.in_scripts

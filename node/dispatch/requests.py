@@ -303,12 +303,6 @@ class RequestRunner:
         """Record a command that a script or transaction of this client has run in the core."""
         self._effects.finish_command(session.db.index, args, -1)
 
-    def on_nested_end(self, session: Session, database: Database, dirty_before: int) -> None:
-        """Deliver the effects of a script or transaction."""
-        # Its commands are propagated individually, not the request that has run them.
-        self._effects.propagate_instead(database.index)
-        self.on_effects(session, [], dirty_before)
-
     def on_reply(self, session: Session, reply: bytes) -> bytes:
         """The output for a client whose transaction has changed what it receives."""
         return self._gate.heard(session, reply)

@@ -127,7 +127,6 @@ class Session(Client):
         "output_bytes",
         "transport",
         "uses_tls",
-        "was_asking",
         "written_offset",
     )
 
@@ -180,17 +179,17 @@ class Session(Client):
         #: Runs the requests of this client instead of the gate, if it is not a client in truth.
         #: None as a result leaves one to the gate.
         self.interpret: Callable[[list[bytes]], bytes | None] | None = None
-        self.queue_broken = False
         #: Whether ASKING precedes the next request, and preceded the last routed one.
         self.asking = self.was_asking = False
-        #: MULTI: the queued requests, or None outside a transaction; and whether it depends on
-        #: watched keys.
+        #: MULTI: the queued requests or None; whether one was refused, and keys are watched.
         self.queue: list[tuple[Command, list[bytes]]] | None = None
-        self.is_watching = False
+        self.queue_broken = self.is_watching = False
         #: Set to False in transactions and scripts: blocking commands act as if they had timed out.
         self.may_block = True
-        #: Whether a script of this client is calling the command.
-        self.is_in_script = False
+        #: Whether a script is calling the command, and its time (0: not asked yet, -1: it runs).
+        self.is_in_script, self.moment_us = False, 0
+        #: Whether it has any subscription, and those of all clients.
+        self.is_subscribed, self.channels = False, kernel.channels
         self.wait: Wait | None = None
         self.awaited = self.owed_pass = self.owed_bytes = 0
         #: The replication offset after the last write of this client.
@@ -284,7 +283,7 @@ class Session(Client):
 
     def close(self, *, after_reply: bool) -> None:
         """Close the connection, now or after the reply; all further requests are ignored."""
-        self.gated = self.is_deaf = True
+        self.gated, self.only_queues, self.is_deaf = True, False, True
         if after_reply:
             self.close_after_reply = True
         else:

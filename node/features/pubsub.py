@@ -9,10 +9,11 @@ from collections.abc import Callable, Collection, Iterable
 from typing import Final
 
 from ...slots.hashing import key_slot
-from ..core import Loop
+from ..core import Loop, publish_message, spread_message
 from ..dispatch.acl.selectors import channel_allowed
 from ..dispatch.acl.users import User
 from ..dispatch.clients import Clients
+from ..dispatch.kernel import Kernel
 from ..dispatch.registry import Command, Trait
 from ..dispatch.session import ClientFeature, ClientKind, Session
 from ..errors import CommandError
@@ -69,6 +70,7 @@ class Subscriptions(ClientFeature):
             for name in register.names_of(self):
                 register.remove(session, name)
             register.names_of(self).clear()
+        session.is_subscribed = False
         if session.kind is ClientKind.PUBSUB:
             session.kind = ClientKind.NORMAL
 
@@ -112,8 +114,8 @@ def _open_count(own: Subscriptions) -> int:
 class PubSub:
     """The subscriptions and messages of one node."""
 
-    def __init__(self, clients: Clients, loop: Loop) -> None:
-        self._clients, self._loop = clients, loop
+    def __init__(self, kernel: Kernel, clients: Clients, loop: Loop) -> None:
+        self._loop = loop
         self.channels = Register(b"", lambda own: own.channels, _open_count)
         self.patterns = Register(b"p", lambda own: own.patterns, _open_count)
         self.shard_channels = Register(
@@ -121,11 +123,20 @@ class PubSub:
         )
         self.registers: Final = (self.channels, self.patterns, self.shard_channels)
         self._matchers: dict[bytes, Callable[[bytes], bool]] = {}
-        loop.use_channels(self.channels.listeners, self.patterns.listeners, clients.awake, RESP2)
+        shared = self._shared = kernel.channels
+        shared.by_channel, shared.by_pattern = self.channels.listeners, self.patterns.listeners
+        shared.by_shard_channel = self.shard_channels.listeners
+        shared.match, shared.pass_on = self._publish_by_pattern, None
+        shared.awake, shared.plain = clients.awake, RESP2
 
-    def join(self) -> None:
-        """Leave messages to PUBLISH from now on, because other nodes must hear of them."""
-        self._loop.use_channels(self.channels.listeners, None, self._clients.awake, RESP2)
+    def join(self, to_nodes: Callable[[bytes, bytes], None]) -> None:
+        """Let the other nodes of a cluster hear of what PUBLISH sends."""
+
+        def pass_on(channel: bytes, message: bytes) -> None:
+            self._loop.has_called = True
+            to_nodes(channel, message)
+
+        self._shared.pass_on = pass_on
 
     # --- subscribing -------------------------------------------------------------------------
 
@@ -135,6 +146,7 @@ class PubSub:
         if own is None:
             own = Subscriptions(self)
             session.start(own)
+            session.is_subscribed = True
             if session.kind is ClientKind.NORMAL:
                 session.kind = ClientKind.PUBSUB
         mine = register.names_of(own)
@@ -191,13 +203,7 @@ class PubSub:
 
     def publish(self, channel: bytes, message: bytes) -> int:
         """Send a message to the subscribers on this node; returns their number."""
-        count = 0
-        listeners = self.channels.listeners.get(channel)
-        if listeners is not None:
-            count = self._spread(listeners, pack_bulks((b"message", channel, message)))
-        if self.patterns.listeners:
-            count += self._publish_by_pattern(channel, message)
-        return count
+        return publish_message(self._shared, channel, message)
 
     def _publish_by_pattern(self, channel: bytes, message: bytes) -> int:
         count = 0
@@ -205,7 +211,7 @@ class PubSub:
         for pattern, listeners in self.patterns.listeners.items():
             if matchers[pattern](channel):
                 packed = pack_bulks((b"pmessage", pattern, channel, message))
-                count += self._spread(listeners, packed)
+                count += spread_message(self._shared, listeners, packed)
         if len(matchers) > 2 * len(self.patterns.listeners) + 16:
             self._matchers = {name: matchers[name] for name in self.patterns.listeners}
         return count
@@ -215,7 +221,7 @@ class PubSub:
         listeners = self.shard_channels.listeners.get(channel)
         if listeners is None:
             return 0
-        return self._spread(listeners, pack_bulks((b"smessage", channel, message)))
+        return spread_message(self._shared, listeners, pack_bulks((b"smessage", channel, message)))
 
     def deliver(self, channel: bytes, message: bytes, is_sharded: bool) -> None:
         """Send a message that another node of the cluster has forwarded."""
@@ -223,22 +229,6 @@ class PubSub:
             self.publish_shard(channel, message)
         else:
             self.publish(channel, message)
-
-    def _spread(self, listeners: Listeners, packed: bytes) -> int:
-        """Append a message to the outbox of each subscriber."""
-        awake = self._clients.awake
-        as_push = b""
-        for session in listeners:
-            outbox = session.outbox
-            if not outbox:
-                # Otherwise the runtime knows already that something waits.
-                awake.append(session)
-            if session.push_encoder is RESP2:
-                outbox.append(packed)
-            else:
-                as_push = as_push or b">" + packed[1:]
-                outbox.append(as_push)
-        return len(listeners)
 
 
 def _confirmation(session: Session, word: bytes, name: bytes | None, count: int) -> bytes:

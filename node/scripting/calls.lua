@@ -290,7 +290,10 @@ local function answer(protocol, ok, value)
     local kind = type(value)
     if kind == 'string' then return true, value, nil, false end
     if kind == 'number' and value > -1e15 and value < 1e15 then
-        return nil, format(':%d\r\n', value), nil, false
+        return nil, integer_lines[value], nil, false
+    end
+    if not value and not is_three then
+        return nil, protocol == 3 and '_\r\n' or '$-1\r\n', nil, false
     end
     if kind == 'table' then
         local plain = behind[value] or value

@@ -9,24 +9,21 @@ There is one for scripts and one for function libraries.
 """
 
 import hashlib
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from typing import Final
 
 from attrs import frozen
 from lupa import lua51
 from lupa.lua51 import LuaError, LuaMemoryError, LuaRuntime
 
-from ..core import KnownScript, Loop
-from ..data.effects import Audience
+from ..core import Loop, LuaState
 from ..dispatch.kernel import Kernel
-from ..dispatch.session import Session
 from ..errors import CommandError, CountedError
 from ..resp.encoder import RESP2, RESP3, bulk
 from ..version import REDIS_VERSION
 from .bytecode import corrected
 from .calls import Answer, ScriptCalls
 from .names import BAD_NAME, LoadTimeoutError, is_name
-from .rules import Rules
 from .running import Running
 from .sources import lua_source
 
@@ -55,7 +52,7 @@ def _no_attributes(owner: object, name: object, is_setting: bool) -> str:
     raise AttributeError("there is nothing to see here")
 
 
-class Interpreter:
+class Interpreter(LuaState):
     """Runs the scripts, or the functions, of one node, one at a time."""
 
     def __init__(
@@ -67,10 +64,9 @@ class Interpreter:
         *,
         for_functions: bool,
     ) -> None:
-        self._kernel = kernel
-        self._running = running
-        self._effects = kernel.keyspace.effects
-        self._for_functions = for_functions
+        self._kernel, self._effects = kernel, kernel.keyspace.effects
+        self.state = self._running = running
+        self.encoder, self.has_functions = RESP2, for_functions
         #: The name of a script's source in Lua's error messages.
         self._source = b"user_function" if for_functions else b"user_script"
         self._calls = calls(self.has_room)
@@ -87,7 +83,8 @@ class Interpreter:
             attribute_filter=_no_attributes,
             max_memory=MEMORY_MAX_BYTES + _RESERVE_BYTES,
         )
-        self._caller = loop.script_caller(running, self._calls, self)
+        self.caller = loop.script_caller(running, self._calls, self)
+        self.caller.serve(MEMORY_MAX_BYTES // 1024)
         self._used_bytes = self._lua.get_memory_used
         major, minor, patch = (int(part) for part in REDIS_VERSION.split("."))
         native_call, native_serve = self._attach()
@@ -119,22 +116,12 @@ class Interpreter:
             b"local thread = coroutine.create(function() end) return thread, tostring(thread)"
         )
         address = int(shown.rpartition(b" ")[2], 16)
-        if not self._caller.attach(lua51.__file__.encode(), address, b"native_call", b"serve"):
+        if not self.caller.attach(lua51.__file__.encode(), address, b"native_call", b"serve"):
             return None, None
         found: tuple[object, object] = self._lua.execute(
             b"local call, start = native_call, serve native_call, serve = nil return call, start"
         )
         return found
-
-    def serve(
-        self, by_text: Mapping[bytes, KnownScript], by_sha: Mapping[bytes, KnownScript]
-    ) -> None:
-        """Let the core run these scripts, if possible."""
-        self._caller.serve(by_text, by_sha, RESP2, MEMORY_MAX_BYTES // 1024)
-
-    def leave(self) -> None:
-        """Stop using this Lua state."""
-        self._caller.leave()
 
     @property
     def memory_bytes(self) -> int:
@@ -166,59 +153,25 @@ class Interpreter:
         """Delete a compiled script."""
         self._forget(number)
 
-    def run(
-        self,
-        session: Session,
-        chunk: object,
-        name: bytes,
-        request: list[bytes],
-        keys_count: int,
-        rules: Rules,
-    ) -> bytes:
-        """Run a script or function and return its reply; raises CommandError with its error.
-
-        `chunk` is the number of the script, or the function. The keys and arguments begin with the
-        fourth word of the request.
-        """
-        words = request[3:]
+    def run_chunk(self, chunk: object, protocol: int, words: list[bytes], keys: int) -> bytes:
+        """Call Lua with the keys and arguments of a request; raises CommandError."""
+        words = words[3:]
         if not self.has_room(sum(map(len, words))):
             raise _NO_MEMORY
-        running, effects = self._running, self._effects
-        database, encoder, may_block = session.db, session.encoder, session.may_block
-        first_key = 3 if keys_count and not rules.allow_cross_slot else 0
-        running.begin(session, name, request, rules, first_key)
-        running.is_function = self._for_functions
-        session.may_block = False
-        session.encoder = RESP2
-        effects.depth += 1
         try:
             if len(words) <= _WORDS_MAX:
-                ok, reply, line, is_counted = self._run(chunk, encoder.protocol, keys_count, *words)
+                ok, reply, line, is_counted = self._run(chunk, protocol, keys, *words)
             else:
                 for start in range(0, len(words), _WORDS_MAX):
                     self._hold(start, *words[start : start + _WORDS_MAX])
-                ok, reply, line, is_counted = self._run_held(chunk, encoder.protocol, keys_count)
+                ok, reply, line, is_counted = self._run_held(chunk, protocol, keys)
         except LuaError as failure:
             ok, reply, line, is_counted = False, b"ERR " + _reason(failure), 1, False
-        finally:
-            effects.depth -= 1
-            effects.audience = Audience.ALL.value
-            session.db, session.encoder, session.may_block = database, encoder, may_block
-            running.end()
-            # The commands of a script are propagated individually, not the script itself.
-            if effects.observed:
-                effects.propagate_instead(database.index)
         if ok is None:
             return reply  # type: ignore[no-any-return]
         if ok:
             return bulk(reply)
         raise self.as_error(reply, line, is_counted)
-
-    # --- for the core ------------------------------------------------------------------------
-
-    def end(self) -> None:
-        """End a script that took long or was stopped."""
-        self._running.end()
 
     def as_error(self, text: bytes, line: int | None, is_counted: bool) -> CommandError:
         """The error with which the script has ended, or which it returns."""

@@ -80,18 +80,27 @@ local function ask()
     if not host_service('may_send', reply_bytes) then error(DROPPED, 0) end
 end
 
+-- Lines with a number, by that number. Lua takes longer to write one than for all the rest.
+local function lines_of(form)
+    return setmetatable({}, {__index = function(lines, number)
+        local line = format(form, number)
+        if number >= -2 and number < 1000 and number % 1 == 0 then lines[number] = line end
+        return line
+    end})
+end
+local integer_lines, text_lines = lines_of(':%d\r\n'), lines_of('$%d\r\n')
+local array_lines = lines_of('*%d\r\n')
+
 -- Values of Lua as replies.
 local encode
 local function encode_items(out, value, protocol, is_three, slots)
     local place, count = #out + 1, 0
     out[place] = ''
-    while true do
-        local item = rawget(value, count + 1)
-        if item == nil then break end
-        count = count + 1
+    for index, item in ipairs(value) do
+        count = index
         encode(out, item, protocol, is_three, slots + 1)
     end
-    out[place] = '*' .. count .. '\r\n'
+    out[place] = array_lines[count]
 end
 -- A table with one of these fields stands for a reply of its own; returns false without any.
 local function encode_marked(out, value, protocol, is_three, slots)
@@ -169,15 +178,14 @@ function encode(out, value, protocol, is_three, slots)
     if reply_bytes > next_question then ask() end
     local null = protocol == 3 and '_\r\n' or '$-1\r\n'
     if kind == 'string' then
-        out[#out + 1] = '$' .. #value .. '\r\n'
-        out[#out + 1] = value
-        out[#out + 1] = '\r\n'
+        local last = #out
+        out[last + 1], out[last + 2], out[last + 3] = text_lines[#value], value, '\r\n'
     elseif kind == 'number' then
-        local whole = value < 0 and ceil(value) or floor(value)
+        local whole = value % 1 == 0 and value or value < 0 and ceil(value) or floor(value)
         if value ~= value or whole >= 2^63 or whole < -2^63 then
             out[#out + 1] = ':-9223372036854775808\r\n'
         else
-            out[#out + 1] = format(':%d\r\n', whole)
+            out[#out + 1] = integer_lines[whole]
         end
     elseif kind == 'boolean' then
         if is_three and protocol == 3 then

@@ -46,13 +46,6 @@ class Running(ScriptState):
         if self.is_abandoned:
             self._kernel.keyspace.effects.take_batch()
 
-    def unix_time_us(self) -> int:
-        """The time for the script, which stands still until other clients are served."""
-        if self.session is None or self.is_late:
-            return self._kernel.clock.unix_time_us()
-        self.moment_us = self.moment_us or self._kernel.clock.unix_time_us()
-        return self.moment_us
-
     @property
     def elapsed_ms(self) -> int:
         """The run time of the script, since the first question."""
@@ -76,7 +69,7 @@ class Running(ScriptState):
             if threshold_ms <= 0 or self.elapsed_ms < threshold_ms:
                 return self.must_stop
             if not self.is_late:
-                self.is_late = True
+                self.is_late, session.moment_us = True, -1
                 self._kernel.log.warning(
                     f"Slow script detected: still in execution after {self.elapsed_ms} "
                     "milliseconds. You can try killing the script using the "

@@ -8,11 +8,11 @@ import hashlib
 from collections import OrderedDict
 from typing import TYPE_CHECKING, Final
 
-from ..core import KnownScript
+from ..core import Evaluation, KnownScript
 from ..dispatch.registry import Command
 from ..errors import NO_SCRIPT, CommandError
 from .functions import Functions
-from .rules import Declaration, Rules, StandIns
+from .rules import Declaration, StandIns
 from .shebang import read_script
 from .worlds import Worlds
 
@@ -30,16 +30,13 @@ _EVAL_TEXTS_MAX_BYTES: Final = 8 * 1024 * 1024
 class Script(KnownScript):
     """One script."""
 
-    __slots__ = ("declaration", "read_only_rules", "text")
-
-    def __init__(self, sha: bytes, text: bytes, number: int, declaration: Declaration) -> None:
-        self.sha, self.text, self.number = sha, text, number
-        self.declaration = declaration
-        self.rules: Rules = declaration.rules(read_only=False)
-        #: The rules for read-only commands that run it.
-        self.read_only_rules = declaration.rules(read_only=True)
-        self.is_simple = declaration.flags is None
-        self.is_used = False
+    def __init__(self, text: bytes, lua: "Interpreter") -> None:
+        self.declaration, body = read_script(text)
+        self.text, self.lua, self.number = text, lua, lua.compile(body)
+        self.sha = hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
+        self.rules = self.declaration.rules(read_only=False)
+        self.read_only_rules = self.declaration.rules(read_only=True)
+        self.has_no_flags, self.is_used = self.declaration.flags is None, False
 
 
 class Scripts:
@@ -69,7 +66,6 @@ class Scripts:
         """The Lua state for scripts."""
         if self._interpreter is None:
             self._interpreter = self._worlds.make(for_functions=False)
-            self._interpreter.serve(self._by_text, self._by_sha)
         return self._interpreter
 
     @property
@@ -86,28 +82,32 @@ class Scripts:
         """The script with that digest."""
         return self._by_sha.get(sha) or self._by_sha.get(sha.lower())
 
-    def find_to_run(self, sha: bytes) -> Script:
-        """The script with that digest, for EVALSHA; raises CommandError if it is unknown."""
+    def evaluation(self, *, takes_digests: bool) -> Evaluation:
+        """A command that runs these scripts."""
+        command = Evaluation()
+        command.takes_digests = takes_digests
+        command.known = self._by_sha if takes_digests else self._by_text
+        command.find = self._find_to_run if takes_digests else self._load_to_run
+        return command
+
+    def _find_to_run(self, sha: bytes) -> Script:
+        """The script with that digest in any case; raises CommandError if it is unknown."""
         script = self.maybe_find(sha)
         if script is None:
             raise NO_SCRIPT
         script.is_used = True
         return script
 
-    def load_to_run(self, text: bytes) -> Script:
-        """The script with that source, for EVAL; a new one may be evicted later."""
-        script = self._by_text.get(text)
-        if script is None:
-            script = self._compile(text)
-            while self._evictable and (
-                len(self._evictable) >= EVAL_SCRIPTS_MAX
-                or self._evictable_bytes + len(text) > _EVAL_TEXTS_MAX_BYTES
-            ):
-                self._evict_one()
-            self._evictable[script.sha] = script
-            self._evictable_bytes += len(text)
-        else:
-            script.is_used = True
+    def _load_to_run(self, text: bytes) -> Script:
+        """A new script for EVAL, which may be evicted later."""
+        script = self._compile(text)
+        while self._evictable and (
+            len(self._evictable) >= EVAL_SCRIPTS_MAX
+            or self._evictable_bytes + len(text) > _EVAL_TEXTS_MAX_BYTES
+        ):
+            self._evict_one()
+        self._evictable[script.sha] = script
+        self._evictable_bytes += len(text)
         return script
 
     def load(self, text: bytes) -> Script:
@@ -118,13 +118,7 @@ class Scripts:
         return script
 
     def _compile(self, text: bytes) -> Script:
-        declaration, body = read_script(text)
-        script = Script(
-            hashlib.sha1(text, usedforsecurity=False).hexdigest().encode(),
-            text,
-            self.interpreter.compile(body),
-            declaration,
-        )
+        script = Script(text, self.interpreter)
         self._by_sha[script.sha] = self._by_text[text] = script
         return script
 
@@ -148,8 +142,6 @@ class Scripts:
         self._by_text.clear()
         self._evictable.clear()
         self._evictable_bytes = 0
-        if self._interpreter is not None:
-            self._interpreter.leave()
         self._interpreter = None
 
     # --- the gate ----------------------------------------------------------------------------

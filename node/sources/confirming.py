@@ -16,7 +16,7 @@ from ..dispatch.kernel import Kernel
 from ..dispatch.registry import Flag
 from ..dispatch.session import ClientFeature, Session, Wait
 from ..errors import CommandError
-from .loads import Loads, leave_to_python
+from .loads import Loads
 from .patterns import Pattern
 
 #: What runs other commands, besides commands of extensions. The client waits after all of them.
@@ -63,15 +63,11 @@ class Confirming:
         if self._is_attached:
             return
         self._is_attached = True
-        # The core must not run transactions by itself any more.
         self._loads.on_sources()
         for command in self._gate.commands.values():
             is_outer = command.full_name in _OUTER
             if is_outer or (command.spec.group == "module" and Flag.WRITE in command.flags):
                 command.function = self._ending(command.function)
-            if is_outer:
-                leave_to_python(command)
-        self._gate.on_tables()
 
     def _ending(self, function: Function) -> Function:
         def run(session: Session, args: list[bytes]) -> bytes:

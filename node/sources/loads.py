@@ -201,8 +201,5 @@ def parse_pattern(loads: Loads, text: bytes, wait_ms: int | None) -> Source:
 
 def leave_to_python(command: Command, exception: CoreCommand | None = None) -> None:
     """Have the core call the Python function of a command, unless `exception` replies."""
-    if command.spec.in_core is None:
-        # There may be a native function. The core only calls it for requests of this length.
-        command.high = 0
-    elif command.in_core is not None:
+    if command.in_core is not None:
         command.in_core = exception

@@ -86,7 +86,6 @@ class Reading:
             leave_to_python(command, command.spec.if_found)
         end = self._gate.commands[b"EXEC"]
         end.function = self._loading(end, end.function)
-        leave_to_python(end)
         self._gate.on_tables()
 
     def _loading(

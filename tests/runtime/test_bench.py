@@ -1,7 +1,6 @@
 """The benchmark runs, tells its goals right, and prints what it says it prints."""
 
 import json
-import re
 import shutil
 
 import pytest
@@ -53,15 +52,6 @@ def test_tables_hold_every_figure() -> None:
 def test_names_of_workloads_are_unique() -> None:
     names = [each.name for each in WORKLOADS] + [each.name for each in FEATURES]
     assert len(set(names)) == len(names)
-
-
-def test_every_native_command_is_measured() -> None:
-    compiled = pytest.importorskip(
-        "clustrio.node.core.compiled", reason="there is no compiled core"
-    )
-    names = [each.name for each in WORKLOADS] + [each.name for each in FEATURES]
-    words = set(re.findall("[A-Z]+", " ".join(names)))
-    assert [name for name in compiled.NATIVE if not {*name.decode().split("|")} <= words] == []
 
 
 @pytest.mark.redis_server

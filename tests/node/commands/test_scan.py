@@ -4,8 +4,8 @@ from random import Random
 
 import pytest
 
-from clustrio.node.commands.scan import SLOT_KEYS_MAX, maybe_only_slot
 from clustrio.node.data.database import Database
+from clustrio.node.values.scanning import SLOT_KEYS_MAX, maybe_only_slot
 from clustrio.slots.hashing import key_slot
 
 from ..harness import Failure, MemoryNode, Word

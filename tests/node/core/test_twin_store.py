@@ -7,7 +7,7 @@ import pytest
 
 from clustrio.node.core import plain
 from clustrio.node.errors import CommandError
-from clustrio.slots.hashing import SLOT_COUNT, key_slot
+from clustrio.slots.hashing import key_slot
 
 compiled: Any = pytest.importorskip(
     "clustrio.node.core.compiled", reason="there is no compiled core"
@@ -143,30 +143,6 @@ def test_both_stores_do_the_same(seed: int, number: int) -> None:
         assert (store.used_bytes, store.budget.used_bytes) == (0, 0)
 
 
-def test_a_scan_returns_every_key_that_stays(  # The plain store has its own order.
-) -> None:
-    for core in (plain, compiled):
-        store = core.Store(core.Moment(1000), core.Signals(), core.Budget(), 5)
-        staying = {b"{t}%d" % number for number in range(2000)}
-        for key in staying:
-            store.set(key, b"")
-        (slot,) = store.filled_slots()
-        found: list[bytes] = []
-        threshold = added = 0
-        while True:
-            threshold, keys = store.scan_slot(slot, threshold, 50)
-            found += keys
-            if not threshold:
-                break
-            for _ in range(100):
-                added += 1
-                store.set(b"{t}new%d" % added, b"")
-            assert store.delete(b"{t}new%d" % (added - 50))
-        assert staying <= set(found)
-        assert len(found) == len(set(found))
-        assert slot < SLOT_COUNT
-
-
 def test_the_random_generator_does_not_know_the_secret() -> None:
     """It is linear, so replies to RANDOMKEY reveal its part of the seed."""
     orders = []
@@ -175,5 +151,5 @@ def test_the_random_generator_does_not_know_the_secret() -> None:
         store = compiled.Store(compiled.Moment(), compiled.Signals(), compiled.Budget(), seed)
         for number in range(20):
             store.set(b"{t}%d" % number, b"")
-        orders.append(store.scan_slot(store.filled_slots()[0], 0, 50))
+        orders.append([*store.items_of_slot(store.filled_slots()[0])])
     assert orders[0] != orders[1]

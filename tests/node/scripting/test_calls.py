@@ -6,7 +6,6 @@ import pytest
 
 from clustrio.node.data.effects import Audience
 from clustrio.node.data.propagation import CommandStream
-from clustrio.node.scripting.scripts import Scripts
 
 from ..harness import MemoryNode
 
@@ -119,9 +118,9 @@ def test_time_stands_still_in_a_script_until_it_makes_others_wait() -> None:
     script = "return {redis.call('TIME')[2], redis.call('TIME')[2]}"
     assert node.call("EVAL", script, 0) == [b"0", b"0"]
     assert node.call("EVAL", script, 0) == [b"7", b"7"]
-    running = node.machine.parts[Scripts].running
-    running.session, running.is_late = node.connect().session, True
-    assert running.unix_time_us() < running.unix_time_us()
+    node.call("CONFIG", "SET", "busy-reply-threshold", 1)
+    script = "local first = redis.call('TIME')[2] while redis.call('TIME')[2] == first do end"
+    assert node.call("EVAL", script, 0) is None
 
 
 def test_what_is_told_about_a_reply_is_passed_over() -> None:

@@ -1,9 +1,12 @@
 """Scripts and transactions that the compiled core runs, without Python if possible."""
 
+import gc
+
 import pytest
 
 from clustrio.node.core import IS_COMPILED
 from clustrio.node.persistence.feed import LogFeed
+from clustrio.node.scripting.scripts import Scripts
 
 from ..harness import MemoryNode
 
@@ -12,7 +15,9 @@ _GET = "return redis.call('GET', KEYS[1])"
 
 @pytest.mark.skipif(not IS_COMPILED, reason="there is no compiled core")
 @pytest.mark.parametrize("is_logged", [False, True])
-def test_usual_scripts_and_transactions_need_no_python(is_logged: bool) -> None:
+def test_usual_scripts_and_transactions_stay_in_the_core(
+    is_logged: bool, monkeypatch: pytest.MonkeyPatch
+) -> None:
     node = MemoryNode()
     node.observe(False)
     if is_logged:
@@ -22,8 +27,10 @@ def test_usual_scripts_and_transactions_need_no_python(is_logged: bool) -> None:
     def fail(*words: object) -> bytes:
         raise AssertionError("called Python")
 
-    for name in (b"EVAL", b"EVALSHA", b"MULTI", b"EXEC", b"SET", b"GET"):
+    for name in (b"MULTI", b"SET", b"GET"):
         node.machine.gate.commands[name].function = fail
+    monkeypatch.setattr(node.machine.gate, "run", fail)
+    monkeypatch.setattr(node.machine.parts[Scripts].interpreter, "run_chunk", fail)
     assert node.call("SET", "k", "v") == "OK"
     assert node.call("EVAL", _GET, 1, "k") == b"v"
     assert node.call("EVALSHA", sha, 1, "k") == b"v"
@@ -67,3 +74,18 @@ def test_changes_of_scripts_and_transactions_are_logged_together() -> None:
         "SELECT SET a MULTI SET a SET b EXEC SET b MULTI SET a APPEND a EXEC "
         "SET c MULTI SET c SET d EXEC"
     )
+
+
+def test_lua_keeps_little_of_what_it_has_freed() -> None:
+    node = MemoryNode()
+    scripts = node.machine.parts[Scripts]
+    fill = "local t = {} for i = 1, 40000 do t[i] = {string.rep('x', i % 300) .. i} end return #t"
+    for _ in range(2):
+        node.call("EVAL", "collectgarbage()", 0)
+        before_bytes = scripts.lua_bytes
+        assert node.call("EVAL", fill, 0) == 40000
+        assert scripts.lua_bytes > before_bytes + 8_000_000
+        node.call("EVAL", "collectgarbage() collectgarbage()", 0)
+        assert scripts.lua_bytes < before_bytes + 2_000_000
+        node.call("SCRIPT", "FLUSH")
+        gc.collect()  # Lua is closed now, which the sanitizers watch.

@@ -1,0 +1,67 @@
+"""What SCAN is written with; see `plain_scanning`."""
+
+from ..values.scanning import SLOT_KEYS_MAX, parse_cursor, read_pattern
+
+
+cdef int64_t cursor_in(Word text) except -1:
+    cdef int64_t number = 0
+    if parse_int(text.at, text.size, &number) and number >= 0:
+        return number
+    cursor = parse_cursor(object_of(&text))
+    return cursor if not cursor >> 63 else <int64_t>1 << 62 | cursor % SLOT_COUNT
+
+
+cdef int reply_step(
+        Call call, int64_t cursor, int64_t end, int64_t count, int pattern, int kind) except -1:
+    cdef Store store = call.store
+    cdef uint64_t threshold = cursor // SLOT_COUNT
+    cdef uint32_t slot = cursor % SLOT_COUNT, first = 0, last = SLOT_COUNT
+    cdef int64_t most = SLOT_KEYS_MAX
+    cdef size_t before
+    cdef Buffer *entries = &call.text
+    matches = None
+    if pattern:
+        matches, first, last = read_pattern(object_of(&call.words[pattern]))
+    first, last = store.next_filled(max(slot, first)), min(last, <uint32_t>end)
+    if first != slot:
+        threshold, slot = 0, first
+    entries.size = 0
+    while slot < last and count > 0:
+        before = entries.size
+        threshold = store.gather(slot, threshold, max(count, most), entries)
+        count -= (entries.size - before) // sizeof(Entry *)
+        if threshold:
+            break
+        slot = store.next_filled(slot + 1)
+    call.reply_array(2)
+    call.reply_text(integer_text(threshold * SLOT_COUNT + slot if slot < last else 0))
+    return reply_wanted(call, matches, object_of(&call.words[kind]).lower() if kind else None)
+
+
+cdef int reply_wanted(Call call, matches, bytes kind) except -1:
+    """Reply with the keys of the gathered entries that match, and delete those that are dead."""
+    cdef Store store = call.store
+    cdef Entry **entries = <Entry **>call.text.at
+    cdef Entry *entry
+    cdef size_t index, count = 0
+    cdef list dead = None
+    for index in range(call.text.size // sizeof(Entry *)):
+        entry = entries[index]
+        if matches is not None and not matches(key_object(entry)):
+            continue
+        if store.is_dead(entry):
+            dead = dead or []
+            dead.append(key_object(entry))
+        elif kind is None or type_name_of(store, entry).lower() == kind:
+            entries[count] = entry
+            count += 1
+    if dead and store.effects.observed and not call.is_observed:
+        raise HAS_EXPIRED
+    call.reply_array(count)
+    for entry in entries[:count]:
+        call.reply_text(Word(key_of(entry), key_size(entry)))
+    if dead:
+        for key in dead:
+            store._on_expired(key)
+        store.effects.deliver(is_one=False)
+    return 0

@@ -1,0 +1,59 @@
+"""The words of SCAN and its relatives: cursors, and patterns that may match in one slot only."""
+
+import re
+from functools import lru_cache
+from typing import Final
+
+from ...slots.hashing import SLOT_COUNT, key_slot
+from ..errors import CommandError
+from .glob import Matcher, compile_glob, matches_everything
+from .numbers import UNSIGNED_MAXIMUM, parse_integer
+
+#: Larger slots are returned in several steps.
+SLOT_KEYS_MAX: Final = 256
+_INVALID_CURSOR: Final = CommandError(b"ERR invalid cursor")
+_CURSOR: Final = re.compile(rb"[ \t-\r]*+([+-]?)([0-9]++)")
+_SPECIAL: Final = re.compile(rb"[*?\[\\]")
+#: Longer patterns would fill the memory.
+_REMEMBERED_MAX: Final = 256
+
+
+def parse_cursor(text: bytes) -> int:
+    """Read a cursor like C does: it can have spaces in front, or a sign. But -1 is invalid."""
+    text = text.partition(b"\0")[0]
+    matched = _CURSOR.fullmatch(text)
+    if matched is None or (parse_integer(text) or 0) < 0:
+        raise _INVALID_CURSOR
+    digits = matched[2].lstrip(b"0") or b"0"
+    number = int(digits) if len(digits) <= 20 else UNSIGNED_MAXIMUM + 1
+    if number > UNSIGNED_MAXIMUM:
+        raise _INVALID_CURSOR
+    return -number % (UNSIGNED_MAXIMUM + 1) if matched[1] == b"-" else number
+
+
+def maybe_only_slot(pattern: bytes) -> int | None:
+    """The slot of all keys that can match a pattern, if there is only one."""
+    special = _SPECIAL.search(pattern)
+    if special is None:
+        return key_slot(pattern)
+    fixed = pattern[: special.start()]
+    opening = fixed.find(b"{")
+    # The hash tag must be complete before the first special character, and not empty.
+    if opening < 0 or fixed.find(b"}", opening) <= opening + 1:
+        return None
+    return key_slot(fixed)
+
+
+def read_pattern(pattern: bytes) -> tuple[Matcher | None, int, int]:
+    """What tells if a key matches (None: all do), and the range of slots that can have one."""
+    return (_remembered if len(pattern) <= _REMEMBERED_MAX else _read_pattern)(pattern)
+
+
+def _read_pattern(pattern: bytes) -> tuple[Matcher | None, int, int]:
+    if matches_everything(pattern):
+        return None, 0, SLOT_COUNT
+    slot = maybe_only_slot(pattern)
+    return compile_glob(pattern), *((0, SLOT_COUNT) if slot is None else (slot, slot + 1))
+
+
+_remembered: Final = lru_cache(64)(_read_pattern)
