@@ -46,7 +46,6 @@ class Member:
 
         `may_lack_tail`: the machine has crashed since the log was last synced.
         """
-        self._rng, self._copies = rng, copies
         self.state = State(
             node_id,
             shard_id,
@@ -64,6 +63,7 @@ class Member:
         if self.state.position < stored.position:
             self.state.is_incomplete = True
         self.state.bound_until = bound_after_start(now, stored)
+        self._step = Turn(self.state, now, rng, copies)
 
     # ---- what happens --------------------------------------------------------------------------
 
@@ -234,7 +234,8 @@ class Member:
         return handover.serves(self.state, slot)
 
     def _turn(self, now: int) -> Turn:
-        return Turn(self.state, now, self._rng, self._copies)
+        self._step.now = now
+        return self._step
 
 
 def bound_after_start(now: int, stored: Stored) -> int:

@@ -64,8 +64,9 @@ def count(turn: Turn) -> None:
 def count_copies(turn: Turn) -> None:
     """Work out again what is committed, after an acknowledgement or a write to our own file."""
     state, reign = turn.state, turn.reign
-    offset = agreed(turn, turn.record, state.written, _OFFSET)
-    if is_ahead(state) and is_behind(turn, partner_of(turn)):
+    record = state.history[-1].record
+    offset = agreed(turn, record, state.written, _OFFSET)
+    if record.witness is not None and is_ahead(state) and is_behind(turn, partner_of(turn)):
         offset = state.written
     if offset > reign.committed and may_commit(turn, offset):
         reign.committed, reign.waits_since = offset, turn.now
@@ -158,7 +159,8 @@ def on_ack(turn: Turn, sender: NodeId, message: Ack) -> None:
     if copy.offset >= copy.awaited:
         copy.awaited_since = None
         await_more(turn, copy)
-    count_copies(turn)
+    if copy.offset > turn.reign.committed:
+        count_copies(turn)
 
 
 def await_more(turn: Turn, copy: Copy) -> None:

@@ -1,8 +1,8 @@
 """What the members of a shard tell each other, as text.
 
 On the cluster bus, a letter travels like the message of a module, which Redis and Valkey nodes
-ignore silently. `Attach`, `Attached` and `Ack` are arguments of REPLCONF on a replication link. A
-letter that cannot be read is a `ValueError`, whatever it contains.
+ignore silently. `Attach` and `Attached` are arguments of REPLCONF on a replication link, where
+`Ack` is a request of its own. A letter that cannot be read is a `ValueError`, whatever it contains.
 """
 
 from collections.abc import Callable, Mapping
@@ -71,7 +71,6 @@ _FORMS: Final[Mapping[str, tuple[type[Letter], tuple[_Kind, ...]]]] = {
     "following": (messages.Following, (_NUMBER, _NUMBER, _NUMBER)),
     "attach": (messages.Attach, (_NUMBER, _ENDS)),
     "attached": (messages.Attached, (_NUMBER, _NUMBER, _NUMBER)),
-    "ack": (messages.Ack, (_NUMBER, _NUMBER, _FLAG)),
     "notice": (messages.Notice, (_NUMBER, _NUMBER, _maybe(_NAME), _VERSION)),
     "noted": (messages.Noted, (_NUMBER, _NUMBER)),
     "give": (messages.Give, (_NAME, _Kind(gift_word, gift_from))),
@@ -80,24 +79,22 @@ _FORMS: Final[Mapping[str, tuple[type[Letter], tuple[_Kind, ...]]]] = {
     "witness-offered": (WitnessOffered, ()),
 }
 _NAMES: Final = {form[0]: name for name, form in _FORMS.items()}
-#: Collected in advance, because acknowledgements are written and read for each write to a shard.
-_WRITERS: Final = {name: [kind.write for kind in form[1]] for name, form in _FORMS.items()}
-_READERS: Final = {name: [kind.read for kind in form[1]] for name, form in _FORMS.items()}
 
 
 def letter_text(message: Letter) -> str:
     """A message as words with spaces between them."""
     name = _NAMES[type(message)]
     values = map(message.__getattribute__, message.__match_args__)
-    return " ".join([name, *map(call, _WRITERS[name], values)])
+    writers = (kind.write for kind in _FORMS[name][1])
+    return " ".join([name, *map(call, writers, values)])
 
 
 def parse_letter(text: str) -> Letter:
     """Read a message; raises ValueError."""
     name, *words = text.split(" ")
-    readers = _READERS.get(name)
-    if readers is None:
+    if name not in _FORMS:
         raise ValueError(f"not a message: {name[:40]!r}")
+    readers = [kind.read for kind in _FORMS[name][1]]
     if len(words) != len(readers):
         raise ValueError(f"{name} needs {len(readers)} values, not {len(words)}")
     return _FORMS[name][0](*map(call, readers, words))

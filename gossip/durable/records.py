@@ -4,6 +4,7 @@ The log of a shard is its replication stream. *Shard records* are part of it: th
 the members and the slots. A new primary begins with one, and each change is another one.
 """
 
+from functools import cached_property
 from typing import NamedTuple
 
 from attrs import frozen
@@ -73,7 +74,7 @@ class Record:
         """The nodes that have a vote."""
         return self.members if self.witness is None else (*self.members, self.witness.node_id)
 
-    @property
+    @cached_property
     def majority(self) -> int:
         """How many votes win an election, and how many copies make a write permanent."""
         return len(self.electors) // 2 + 1

@@ -4,7 +4,7 @@ The caller carries out the outputs in the order of their fields. `append` comes 
 goes into the stream before anything else does, and `Member.grow` reports it.
 """
 
-from typing import Any, Protocol
+from typing import Any, Final, Protocol
 
 from attrs import define, evolve, field, frozen
 
@@ -78,9 +78,13 @@ class Outputs:
     append: Record | None = None
 
 
+#: The outputs of most steps: of those for each write, and for each acknowledgement.
+NOTHING: Final = Outputs()
+
+
 @define(eq=False)
 class Turn:
-    """The present step."""
+    """The present step. A member uses one such object for all its steps."""
 
     state: State
     now: int
@@ -124,6 +128,10 @@ class Turn:
         self.append = evolve(self.record, version=version, **changes)
 
     def outputs(self) -> Outputs:
-        """All of it."""
+        """All of it; the next step begins without any."""
+        if not (self._sends or self._events or self.must_save or self.append) and self.cut is None:
+            return NOTHING
         save = self.state.stored if self.must_save else None
-        return Outputs(save, self.cut, tuple(self._events), tuple(self._sends), self.append)
+        outputs = Outputs(save, self.cut, tuple(self._events), tuple(self._sends), self.append)
+        self.must_save, self.cut, self.append, self._events, self._sends = False, None, None, [], []
+        return outputs

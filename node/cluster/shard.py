@@ -19,19 +19,19 @@ from ...gossip.durable.changes import Change
 from ...gossip.durable.core import Member
 from ...gossip.durable.records import History, Mark, Record
 from ...gossip.durable.state import Role, Stored
-from ...gossip.durable.turn import Completed, Deposed, Event, Led, Outputs, VotedFor
+from ...gossip.durable.turn import NOTHING, Completed, Deposed, Event, Led, Outputs, VotedFor
 from ...gossip.durable.words import number_from, parse_record, record_words
 from ...gossip.messages import NodeId
 from ...gossip.storage import new_node_id
 from ..data.propagation import encode_command
 from ..dispatch.kernel import Kernel
 from ..dispatch.process import Process
-from ..persistence.positions import Position, PositionReader
+from ..persistence.positions import PositionReader
 from ..persistence.status import Persistence
 from ..replication.replica import NOWHERE, PrimaryAddress, ShardMember
 from ..replication.state import GET_ACK, Replication
 from .carrier import HeldReplies, LogFile
-from .shard_letters import ShardLetters
+from .shard_letters import ShardLetters, request_of
 from .shard_notes import ShardNotes, note_of, parse_note
 from .shard_slots import ShardSlots
 
@@ -75,8 +75,12 @@ class Shard:
         self._kernel = kernel
         self._persistence = persistence
         self._replication = replication
+        #: How much of the stream has been executed; None while a part of it is.
+        self.position = replication.position
         self.slots = slots
         self._home = home
+        #: Monotonic time, which goes on while the machine is suspended.
+        self.now = kernel.clock.elapsed_ms
         self.is_on = kernel.config.cluster_durable
         # Raises ValueError if nodes.conf is damaged.
         self._notes = ShardNotes(home.core.state.notes, process.boot_id)
@@ -220,10 +224,6 @@ class Shard:
             # From now on, a crash of the machine can cut off the end of the file.
             self._save(self.member.state.stored)
 
-    def now(self) -> int:
-        """Monotonic time, which goes on while the machine is suspended."""
-        return self._kernel.clock.elapsed_ms()
-
     def tick(self) -> None:
         """Call this every 100 ms, and every T/16 if that is shorter."""
         member = self.member
@@ -282,10 +282,6 @@ class Shard:
             return
         marks, self._marks = tuple(self._marks), []
         self._carry_out(member.grow(end, marks, self.now()))
-
-    def position(self) -> Position | None:
-        """How much of the stream has been executed; None while a part of it is."""
-        return self._replication.position()
 
     def on_written(self, offset: int) -> None:
         """The file has the log up to this offset."""
@@ -350,7 +346,7 @@ class Shard:
     def end_pass(self) -> tuple[int, int]:
         """The end of the log, and what all replies of this pass wait for; see `core.plain_held`."""
         member = self.member
-        if member is None or not self.is_primary:
+        if member is None or member.state.reign is None:
             return 0, 0  # A replica, whose clients may see older data.
         self.catch_up()
         if self._kernel.config.cluster_read_leases and member.has_lease(self.now()):
@@ -365,6 +361,24 @@ class Shard:
 
     def _carry_out(self, outputs: Outputs) -> None:
         """Do it in the right order: nothing is sent before it is on disk."""
+        if outputs is not NOTHING:
+            self._act(outputs)
+        member = self.member
+        if member is None:
+            return
+        reign = member.state.reign
+        if reign is None and member.state.primary_id is None:
+            self._replication.follow(*NOWHERE)
+        if reign is not None and self._replies is not None:
+            self._replies.release(reign.committed)
+            if self._is_changing and member.is_settled:
+                self._is_changing = False
+                self._replies.stir()
+                self.hurry()
+
+    def _act(self, outputs: Outputs) -> None:
+        if self._replies is not None:
+            self._replies.stir()
         if outputs.save is not None:
             self._save(outputs.save)
         assert outputs.cut is None, "a log that parts from its primary's is copied"
@@ -374,15 +388,6 @@ class Shard:
             self._send(send.receiver, send.message)
         if outputs.append is not None:
             self._append(outputs.append)
-        member = self.member
-        if member is not None:
-            if member.state.role is not Role.PRIMARY and member.state.primary_id is None:
-                self._replication.follow(*NOWHERE)
-            if self._replies is not None and self.is_primary:
-                self._replies.release(member.committed)
-            if self._is_changing and member.is_settled:
-                self._is_changing = False
-                self.hurry()
 
     def _save(self, stored: Stored) -> None:
         is_new, self._persistence.must_sync = not self._persistence.must_sync, stored.syncs
@@ -429,6 +434,9 @@ class Shard:
 
     def _send(self, receiver: NodeId, message: messages.Message) -> None:
         match message:
+            case messages.Ack():
+                if self._replication.link is not None:
+                    self._replication.link.tell(request_of(message))
             case messages.Attach():
                 address = self._home.address_of(receiver)
                 if address is not None:
@@ -437,9 +445,6 @@ class Shard:
                         self._replication.link.obey()
             case messages.Attached():
                 self._attached = message
-            case messages.Ack():
-                if self._replication.link is not None:
-                    self._replication.link.acknowledge()
             case messages.Give():
                 self.letters.post_to_shard(receiver, message)
             case _:

@@ -34,6 +34,7 @@ from .shard_notes import ShardNotes
 
 #: A limit, because peers can invent shards.
 _DUTIES_MAX: Final = 1024
+_ACK: Final = b"*3\r\n$3\r\nACK\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n"
 
 
 class Bus(Protocol):
@@ -102,7 +103,7 @@ class ShardLetters:
         is_ours = is_new or shard_id == shard.shard_id
         promised = shard.promised if is_ours else self._notes.duty(shard_id).promised
         newest = max(getattr(letter, "term", 0), getattr(letter, "promised", 0))
-        if isinstance(letter, Attach | Attached | Ack):
+        if isinstance(letter, Attach | Attached):
             log.verbose(f"Ignoring a letter from node {sender} that needs a replication link")
         elif newest > promised + MAX_LEAP:
             # At the greatest possible term, elections would end for good.
@@ -128,3 +129,9 @@ class ShardLetters:
             self._bus.save_notes()
         if reply is not None:
             self.post(sender, reply, shard_id)
+
+
+def request_of(ack: Ack) -> bytes:
+    """What a replica sends on its link: `ACK term offset`, unless it does not count yet."""
+    term, offset = b"%d" % ack.term, b"%d" % ack.offset
+    return _ACK % (len(term), term, len(offset), offset) if ack.is_complete else b""

@@ -4,6 +4,9 @@ Before PSYNC, a replica tells its primary how far each term reaches in its log (
 and learns up to where both are equal. If that is the end of its own log, it continues from there.
 Otherwise it has something that was never committed, and copies all data.
 
+After each write to its file, it sends `ACK term offset`. That is no command: the loop passes it on
+without any checks, which the link has passed before.
+
 The copy takes the place of the old data at once, in memory and on disk. Until then the old log
 counts: if both replicas of a shard deleted theirs, there would be no majority.
 """
@@ -23,8 +26,8 @@ from ..persistence.status import Persistence
 from ..replication.primary import Peer
 from ..replication.replica import LinkError
 from ..replication.state import Replication
-from ..values.numbers import parse_integer
 from .shard import Shard
+from .shard_letters import request_of
 from .shard_notes import parse_note
 
 #: Replicas try again later if an error has this name.
@@ -62,6 +65,7 @@ class ShardLinks:
             former.close(after_reply=False)
         self._links[node_id] = session
         self._replication.peer_of(session).attach(node_id)
+        session.on_ack = partial(self._on_ack, node_id, session)
         attached = shard.attach(node_id, message)
         if attached is None:
             raise _NOT_PRIMARY
@@ -75,26 +79,10 @@ class ShardLinks:
             return True
         return self._links.get(peer.member_id) is peer.session
 
-    def on_ack(self, peer: Peer, text: bytes) -> None:
+    def _on_ack(self, node_id: NodeId, session: Session, term: int, offset: int) -> None:
         """A replica has more of the log in its file."""
-        session = peer.session
-        if self._links.get(peer.member_id) is not session:
-            return
-        message = _letter_from(text)
-        if isinstance(message, Ack):
-            self._shard.step(peer.member_id, message)
-            if session.interpret is None:
-                # The gate has let this one pass, and would take as long as all the rest again.
-                session.interpret = partial(self._take_ack, peer)
-
-    def _take_ack(self, peer: Peer, args: list[bytes]) -> bytes | None:
-        """Handle a request of a member, if it is the usual acknowledgement."""
-        match args:
-            case [b"REPLCONF", b"ACK", applied, b"FACK", synced, b"MEMBER", text]:
-                self._replication.on_ack(peer, parse_integer(applied) or 0, parse_integer(synced))
-                self.on_ack(peer, text)
-                return b""
-        return None
+        if self._links.get(node_id) is session:
+            self._shard.step(node_id, Ack(term, offset, True))
 
     # --- the replica -----------------------------------------------------------------------------
 
@@ -175,12 +163,12 @@ class ShardLinks:
         self._shard.doubt()
 
     def acknowledgement(self) -> bytes:
-        """What the file has of the log; empty if that does not count."""
+        """The request that says what the file has of the log; empty if that does not count."""
         member = self._shard.member
         if member is None or not member.state.is_attached:
             return b""
         state = member.state
-        return letter_text(Ack(state.term, state.written, not state.is_incomplete)).encode()
+        return request_of(Ack(state.term, state.written, not state.is_incomplete))
 
     def fields(self) -> list[tuple[str, int | str]]:
         """What INFO says about the shard; nothing if the node has none."""

@@ -152,8 +152,6 @@ def replconf(session: Session, args: list[bytes], replication: Replication, part
                 more = dict(zip(names, args[4::2], strict=True))
                 peer = replication.peer_of(session)
                 replication.on_ack(peer, offset, parse_integer(more.get(b"FACK", b"")))
-                if b"MEMBER" in more:
-                    parts[ShardLinks].on_ack(peer, more[b"MEMBER"])
             return b""
         if name == b"getack":
             # Only primaries send this, in the replication stream, where the link answers it.

@@ -152,14 +152,28 @@ cdef class Answers(Requests):
         client.is_answered = True
         return 0
 
-    cdef int _prepare(self, Plane plane, list clients) except -1:
+    cdef int _prepare(self, Plane plane, list clients, list unsent) except -1:
         """Do what has to be done before replies are sent, and add what else clients get."""
-        if plane.before_sending is not None:
+        if self.held is not None and clients:
+            self._feed_members(plane.awake, unsent)
+        # What was held is in the file already.
+        if plane.before_sending is not None and (self.answered or plane.awake):
             plane.before_sending()
         if self.held is not None and self.needs_guard:
             self.held.end_pass()
         if clients:
             self._push(plane.awake)
+        return 0
+
+    cdef int _feed_members(self, list awake, list unsent) except -1:
+        """Send the stream to the other members, which write their files while this node does."""
+        cdef Client client
+        cdef bytes data
+        for client in awake:
+            if (client.on_ack is not None and client.outbox and client.is_direct
+                    and not (client.is_answered or client.owed_bytes or client.close_now)):
+                data, client.outbox = b"".join(client.outbox), []
+                self._send_one(client, PyBytes_AS_STRING(data), PyBytes_GET_SIZE(data), unsent)
         return 0
 
     cdef int _push(self, list awake) except -1:

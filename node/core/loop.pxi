@@ -26,15 +26,6 @@ cdef int64_t count_calls(Executable command, int64_t started, int64_t calls) noe
     return now
 
 
-cdef inline bint may_call(Client client, Executable command) except -1:
-    """Whether the user may call a command with any arguments."""
-    return client.rights is None or command.full_name in client.rights
-
-
-cdef inline bint is_like_eval(Word name) noexcept:
-    return name.size >= 4 and name.at[0] & 31 == c"E" & 31 and name.at[1] & 31 == c"V" & 31
-
-
 cdef class Loop(Answers):
     """Runs requests. `owner` does everything that needs Python; see `RequestRunner`."""
 
@@ -179,6 +170,12 @@ cdef class Loop(Answers):
     cdef bint _pass_gate(self, Client client, Name *found, int count) except -1:
         """Queue a request of a transaction, run EXEC, or let Python check the request."""
         cdef Executable command
+        cdef int64_t term = 0, offset = 0
+        if (client.on_ack is not None and count == 3 and is_word(&self.words[0], b"ACK")
+                and parse_int(self.words[1].at, self.words[1].size, &term)
+                and parse_int(self.words[2].at, self.words[2].size, &offset)):
+            client.on_ack(term, offset)
+            return self._reply(client, b"")
         if client.only_queues and found != NULL:
             command = <Executable>found.command
             if may_call(client, command) and queue_request(self, client, command, count):
@@ -282,8 +279,6 @@ cdef class Loop(Answers):
         """Pass the changes on: before Python adds any, and before replies are sent."""
         cdef bytes data
         if self.changes.size or self.has_touched:
-            # Only those who make writes safe have tasks for them.
-            self.has_called = self.has_called or self.held is not None
             data = PyBytes_FromStringAndSize(self.changes.at, self.changes.size)
             self.changes.size, self.has_touched = 0, False
             writers, self.writers = self.writers, []
@@ -400,7 +395,7 @@ cdef class Loop(Answers):
             if not self.left and not self.unfinished and (
                     self.answered or plane.awake
                     or (self.held is not None and self.held._is_due())):
-                self._prepare(plane, clients)
+                self._prepare(plane, clients, self.unsent)
                 if self._is_shared(<int>len(self.answered)):
                     self.threads.send(self)
                 else:

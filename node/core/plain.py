@@ -152,6 +152,7 @@ class Client:
         "last_request_ms",
         "may_block",
         "moment_us",
+        "on_ack",
         "only_queues",
         "outbox",
         "owed_bytes",
@@ -175,6 +176,9 @@ class Client:
     owed_bytes: int
     #: Whether the next input continues a request, or must be parsed exactly for another reason.
     is_midway: bool
+    #: For a member of a durable shard: takes the numbers of each `ACK term offset`, instead of the
+    #: gate. It must not write anything, and must set `Loop.has_called` if it wakes a task.
+    on_ack: Callable[[int, int], None] | None
     #: For clients that don't speak RESP: answers what they send.
     translate: Callable[[Any, bytes], bytes] | None
     #: What such a client sends before and after a key that it reads, and what makes a response from

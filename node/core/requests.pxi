@@ -49,6 +49,15 @@ cdef inline bint is_foreign(Store store, Word *key) noexcept:
             and not isinstance(<object>reference_of(entry).value, Collection))
 
 
+cdef inline bint may_call(Client client, Executable command) except -1:
+    """Whether the user may call a command with any arguments."""
+    return client.rights is None or command.full_name in client.rights
+
+
+cdef inline bint is_like_eval(Word name) noexcept:
+    return name.size >= 4 and name.at[0] & 31 == c"E" & 31 and name.at[1] & 31 == c"V" & 31
+
+
 cdef inline bint has_one_key(Executable command) noexcept:
     return command.first_key == command.last_key == 1
 

@@ -121,4 +121,4 @@ cdef class Client:
     cdef bint is_left
     cdef public int descriptor
     cdef public int64_t last_request_ms, turn_bytes, awaited, owed_pass, owed_bytes, moment_us
-    cdef public object channels
+    cdef public object channels, on_ack

@@ -13,6 +13,7 @@ from ..core import ALL_WRITES, Loop
 from ..data.database import Database
 from ..errors import INTERNAL, CommandError, ProtocolError
 from ..resp.encoder import error
+from ..values.numbers import parse_integer
 from .acl.accounts import Accounts
 from .gate import Gate
 from .kernel import Kernel
@@ -237,6 +238,9 @@ class RequestRunner:
         try:
             if session.interpret is not None and (reply := session.interpret(args)) is not None:
                 return reply
+            if session.on_ack is not None and len(args) == 3 and args[0].upper() == b"ACK":
+                session.on_ack(parse_integer(args[1]) or 0, parse_integer(args[2]) or 0)
+                return b""
             command = self._gate.find_or_refuse(session, args)
             return b"" if command is None else self._gate.run(session, command, args)
         except CommandError as failure:

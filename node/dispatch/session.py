@@ -191,7 +191,7 @@ class Session(Client):
         #: Whether it has any subscription, and those of all clients.
         self.is_subscribed, self.channels = False, kernel.channels
         self.wait: Wait | None = None
-        self.awaited = self.owed_pass = self.owed_bytes = 0
+        self.awaited, self.owed_pass, self.owed_bytes, self.on_ack = 0, 0, 0, None
         #: The replication offset after the last write of this client.
         self.written_offset = 0
         #: What the client has asked for; use `feature`, `start` and `stop`.

@@ -92,7 +92,7 @@ class ShardMember(Protocol):
         """A command in the stream could not be executed."""
 
     def acknowledgement(self) -> bytes:
-        """How much of the log is in the file; empty if that does not count."""
+        """The request that says what the file has of the log; empty if that does not count."""
 
 
 class HandshakeStep(Enum):
@@ -249,5 +249,5 @@ class PrimaryLink(Protocol):
     def obey(self) -> None:
         """Apply a change of the primary to follow, or connect to it again."""
 
-    def acknowledge(self) -> None:
-        """Tell the primary at once how much data this node has, if its stream is being applied."""
+    def tell(self, request: bytes) -> None:
+        """Send something to the primary at once, if its stream is being applied."""

@@ -47,9 +47,8 @@ class LogFiles:
     """The append-only files of one node. Paths are relative to `dir`, the working directory."""
 
     def __init__(self, machine: Machine, disk: Disk) -> None:
-        self._machine = machine
-        self._state = machine.persistence
-        self.disk = disk
+        self._machine, self._state = machine, machine.persistence
+        self.disk, self._switches = disk, machine.parts[DebugSwitches]
         self.feed = LogFeed(machine.clock)
         self.manifest = Manifest(machine.config.appendfilename)
         #: The current increment; None if there is none.
@@ -339,7 +338,8 @@ class LogFiles:
         descriptor = self.descriptor
         if descriptor is None:
             return
-        policy, is_apart = self._state.sync_policy, self._syncs_apart(force)
+        policy = self._state.sync_policy
+        is_apart = self._syncs_apart(policy, force)
         if self.feed.is_empty and not self._waiting:
             # What another thread has yet to sync is not on disk, either.
             is_pending = self._state.must_sync and force and (self.wants_sync or self.is_syncing)
@@ -361,7 +361,7 @@ class LogFiles:
         """Write all pending data; False if some of it has to wait."""
         feed, timer = self.feed, self._machine.timer
         data = self._waiting + feed.take() if self._waiting else feed.take()
-        if delay_us := self._machine.parts[DebugSwitches].log_write_delay_us:
+        if delay_us := self._switches.log_write_delay_us:
             self._machine.process.sleep(delay_us / 1e6)
         started_ns = timer()
         try:
@@ -425,10 +425,10 @@ class LogFiles:
             self._complained_s = now_s
             self._machine.log.warning(text)
 
-    def _syncs_apart(self, force: bool) -> bool:
+    def _syncs_apart(self, policy: str, force: bool) -> bool:
         """Whether the other thread syncs each write."""
         if self.feed.stream is not None:
-            return self._state.sync_policy == "always" and not force
+            return policy == "always" and not force
         # Outside of durable shards, a replica acknowledges at once what it has.
         return self.is_guarded and not self._machine.replication.is_replica
 

@@ -60,8 +60,10 @@ class LogGuard:
             self._files.flush(force=force)
         except FatalDiskError as failure:
             self._end_at_once(failure)
-        self._tell_written()
-        self.begin_sync()
+        if self._files.feed.stream is not None:
+            self._tell_written()
+        if self._files.wants_sync or self._files.is_guarded:
+            self.begin_sync()
 
     def _tell_written(self) -> None:
         """Tell a durable shard how much of its log is in the file, or on disk if it must be."""

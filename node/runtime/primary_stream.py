@@ -68,6 +68,9 @@ class StreamApplier:
                 if not replay.in_transaction:
                     position = self._machine.loop.replay(replay.session, data, position)
                     done_bytes = position
+                if position == len(data):
+                    self._enough_bytes = position + 1 - done_bytes
+                    break
                 found = command_at(data, position)
                 if found is None:
                     self._enough_bytes = least_size(data, position) - done_bytes

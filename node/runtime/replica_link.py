@@ -82,8 +82,10 @@ class _Wire:
         self._unsent += data
         if self.descriptor is None or self._sending.locked():
             return
-        with contextlib.suppress(OSError):  # The next one to read or to wait will see it.
+        try:
             self._unsent = self._unsent[os.write(self.descriptor, self._unsent) :]
+        except OSError:
+            return  # The next one to read or to wait will see it.
 
     def be_patient_for(self, timeout_s: float) -> None:
         """Apply a new value of `repl-timeout`, also to the current wait."""
@@ -157,15 +159,15 @@ class ReplicaLink:
         if self._attempt is not None and not is_replacing:
             self._attempt.cancel()
 
-    def acknowledge(self) -> None:
-        """Tell the primary at once how much data this node has, if its stream is being applied."""
+    def tell(self, request: bytes) -> None:
+        """Send something to the primary at once, if its stream is being applied."""
         wire = self._wire
-        if wire is None or self._sender is None:
+        if wire is None or self._sender is None or not request:
             return
         if wire.descriptor is None:
-            self._sender.start_soon(wire.send, self._acknowledgement())
+            self._sender.start_soon(wire.send, request)
         else:
-            wire.send_now(self._acknowledgement())
+            wire.send_now(request)
 
     def _on_timeout(self) -> None:
         if self._wire is not None:
@@ -357,9 +359,7 @@ class ReplicaLink:
             # Old primaries ignore everything after the first offset.
             words += (b"FACK", b"%d" % self._synced_offset())
         member = self._replication.member
-        if member is not None and (text := member.acknowledgement()):
-            words += (b"MEMBER", text)
-        return encode_command(words)
+        return encode_command(words) + (b"" if member is None else member.acknowledgement())
 
     def _synced_offset(self) -> int:
         """The replication offset that is on our disk."""

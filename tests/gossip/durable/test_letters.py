@@ -23,7 +23,6 @@ LETTERS: list[Letter] = [
     messages.Attach(7, ()),
     messages.Attach(7, (Position(1, 50), Position(6, 99))),
     messages.Attached(7, 50, 120),
-    messages.Ack(7, 120, is_complete=True),
     messages.Notice(7, 3, "a" * 40, Version(4, 9)),
     messages.Notice(7, 4, None, Version(4, 9)),
     messages.Noted(7, 4),

@@ -111,6 +111,20 @@ def test_a_strange_replica_gets_no_data(node: MemoryNode) -> None:
     assert "NOMASTERLINK" in stranger.call("REPLCONF", "attach", f"{'a' * 40} attach 9 -")
 
 
+def test_only_the_present_link_of_a_replica_acknowledges(node: MemoryNode) -> None:
+    member = shard_of(node).member
+    assert member is not None
+    assert member.state.reign is not None
+    term, copies = member.state.term, member.state.reign.copies
+    old, link = node.connect(), node.connect()
+    assert link.call("ACK", term, 5).startswith("ERR unknown command")
+    for each in (old, link):
+        each.call("REPLCONF", "attach", f"other attach {term} -")
+    assert link.send(("ACK", term, 7), ("ACK", term + 1, 9), ("ACK", term, "x")) == []
+    assert old.send(("ACK", term, 8)) == []
+    assert copies["other"].offset == 7
+
+
 def test_a_member_that_has_lost_its_log_does_not_begin_a_new_shard(node: MemoryNode) -> None:
     shard_of(node).on_written(node.machine.replication.offset)
     cluster = node.machine.cluster
