@@ -10,7 +10,7 @@ from itertools import filterfalse
 from math import isnan
 from typing import Any, Final, Protocol
 
-from .....extension import parse_float
+from .....extension import count_words, parse_float
 from .pacing import Waiting, in_portions
 from .positions import Position, read_position
 from .schema import Field, Schema
@@ -18,6 +18,8 @@ from .words import bytes_of, stem_of, text_of, words_of
 
 #: A longer list of sorted numbers is divided.
 _BUCKET_MAX: Final = 256
+_KNOWN_MAX: Final = 256
+_KNOWN_BYTES_MAX: Final = 64
 #: No word contains it, since all are in lower case.
 _END: Final = "X"
 #: Measured costs: of a document in a column, of a different word or tag, of a word or number in a
@@ -99,36 +101,27 @@ class TextColumn:
         records = _WORD_BYTES * self.record_count
         return _DOCUMENT_BYTES * len(self._words) + _TERM_BYTES * terms + records
 
-    def parse(self, value: bytes) -> Sequence[str]:
+    def parse(self, value: bytes) -> list[str]:
         if not value and self.field.has_empty:
-            return ("",)
+            return [""]
         words = words_of(value)
         if self._stop_words.isdisjoint(words):
             return words
         return [*filterfalse(self._stop_words.__contains__, words)]
 
-    def parse_json(self, values: Sequence[Any]) -> Sequence[str]:
+    def parse_json(self, values: Sequence[Any]) -> list[str]:
         return self.parse(bytes_of("\n".join(texts_in(values))))
 
-    def add(self, documents: Mapping[int, Sequence[str]]) -> None:
+    def add(self, documents: Mapping[int, list[str]]) -> None:
         postings, is_indexed = self.postings, self.field.is_indexed
+        new: list[str] = []
         for number, words in documents.items():
-            different: list[str] = []
-            for word in words if is_indexed else ():
-                posting = postings.get(word) or self._new_posting(word)
-                if number in posting:
-                    posting[number] += 1
-                else:
-                    posting[number] = 1
-                    different.append(word)
+            different = count_words(postings, number, words if is_indexed else [], new)
             self.record_count += len(different)
             different.append("")
             self._words[number] = _END.join(different)
-
-    def _new_posting(self, word: str) -> dict[int, int]:
-        if self.field.has_stems:
+        for word in new if self.field.has_stems else ():
             self._unsorted.setdefault(word[:1], set()).add(word)
-        return self.postings.setdefault(word, {})
 
     def remove(self, number: int) -> None:
         words = self._words.pop(number, "").split(_END)[:-1]
@@ -174,6 +167,8 @@ class TagColumn:
     def __init__(self, field: Field) -> None:
         self.field = field
         self._separator = None if field.separator is None else text_of(field.separator)
+        #: The tags in recent values. Most values come again, and then share them.
+        self._known: dict[bytes, Sequence[str]] = {}
         self.clear()
 
     def clear(self) -> None:
@@ -190,7 +185,14 @@ class TagColumn:
         return _DOCUMENT_BYTES * len(self._tags) + _TERM_BYTES * len(self.postings) + records
 
     def parse(self, value: bytes) -> Sequence[str]:
-        return self._divided(text_of(value))
+        tags = self._known.get(value)
+        if tags is None:
+            tags = self._divided(text_of(value))
+            if len(self._known) >= _KNOWN_MAX:
+                self._known.clear()
+            if len(value) <= _KNOWN_BYTES_MAX:
+                self._known[value] = tags
+        return tags
 
     def parse_json(self, values: Sequence[Any]) -> Sequence[str]:
         return tuple(set[str]().union(*map(self._divided, texts_in(values))))
