@@ -285,7 +285,9 @@ def _group(name: str, request: str) -> Workload:
 def _brief(*texts: str) -> Workload:
     command, data = (tuple(text.replace("#", "__rand_int__").split()) for text in texts)
     name = f"{texts[0]} -P 16"
-    return Workload(name, command, 50, 16, 100_000, CHEAPEST, (data,), is_basic=False)
+    # Random members come several times, and a client would wait for each one that is missing.
+    requests = _TAKEN_MAX if command[0] == "BZPOPMIN" else 100_000
+    return Workload(name, command, 50, 16, requests, CHEAPEST, (data,), is_basic=False)
 
 
 WORKLOADS: Final[list[Workload]] = [
