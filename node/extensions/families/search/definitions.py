@@ -204,12 +204,13 @@ def alter(name: bytes, *words: bytes):  # type: ignore[no-untyped-def]
 
 def _set_alias(words: Sequence[bytes]) -> Waiting[bool]:
     rest = Words(words)
-    identity, alias, index = rest.take("ALIAS"), rest.take("ALIAS"), find(rest.take("ALIAS"))
+    # In a rewritten log, the index may come later.
+    identity, alias, name = (rest.take("ALIAS") for _ in range(3))
     old = kept().get(ALIAS + alias)
     if identity in own_dropped() or (old is not None and old.command[IDENTITY] == identity):
         return False
     yield from _delete_alias((_ANY, alias))
-    keep(ALIAS + alias, (b"_FT.CHANGE", b"ALIAS", identity, alias, index.name), None)
+    keep(ALIAS + alias, (b"_FT.CHANGE", b"ALIAS", identity, alias, name), None)
     return True
 
 
@@ -237,7 +238,7 @@ def add_alias(alias: bytes, name: bytes):  # type: ignore[no-untyped-def]
 @command("FT.ALIASUPDATE alias index", "write denyoom")
 def update_alias(alias: bytes, name: bytes):  # type: ignore[no-untyped-def]
     """Give an index another name, which may have been that of a different one."""
-    yield from agree_on(Shards(), name)
+    _, name, *_ = (yield from read_everywhere(b"COUNT", name))[0][0]
     yield from change(b"ALIAS", new_identity(), alias, name)
     return OK
 

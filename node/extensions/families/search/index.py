@@ -20,7 +20,7 @@ _DOCUMENT_BYTES: Final = 220
 #: Up to so many values are added together, unless a query comes first. That is faster than adding
 #: each between two requests, and a key that changes often is added once.
 _FRESH_MAX: Final = 64
-#: About so long, this may take.
+#: How long that may take, roughly.
 _FRESH_NS: Final = 800_000
 _COLUMNS: Final[Mapping[bytes, Callable[[Field], Column]]] = {
     b"TAG": TagColumn,
@@ -64,6 +64,8 @@ class Index:
         #: A number is never used again, and the version grows with each change.
         self.last_number = self.version = self.failures = 0
         self.queries, self.updates = Usage(), Usage()
+        #: Comes with the values, since no command may be running when they are added.
+        self._timer: Callable[[], int] = timer
         #: A version, and the memory that it takes.
         self._measured = 0, 0
         self.clear()

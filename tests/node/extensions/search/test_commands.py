@@ -356,6 +356,14 @@ def test_replicas_snapshots_and_logs_have_the_definitions(node: MemoryNode) -> N
     assert replayed.call("FT.SEARCH", "store", "apple") == expected
 
 
+def test_a_rewritten_log_has_the_aliases_of_an_altered_index(node: MemoryNode) -> None:
+    node.call("FT.ALIASADD", "other", "shop")
+    node.call("FT.ALTER", "shop", "SCHEMA", "ADD", "more", "TAG")
+    restarted = MemoryNode()
+    restarted.machine.receive(restarted.session, b"".join(write_commands(node.machine.keyspace)))
+    assert restarted.call("FT.SEARCH", "other", "@more:{x}") == [0]
+
+
 def test_a_damaged_definition_is_an_error_of_its_index() -> None:
     node = MemoryNode()
     for name, words in ((b"a", (b"SCHEMA", b"t", b"NEW")), (b"b", (b"SCHEMA", b"t", b"TEXT"))):
