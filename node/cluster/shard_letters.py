@@ -29,12 +29,12 @@ from ...gossip.durable.witness import answer
 from ...gossip.durable.words import name_from
 from ...gossip.epochs import MAX_LEAP
 from ...gossip.messages import NodeId
+from ..data.propagation import encode_command
 from ..dispatch.kernel import Kernel
 from .shard_notes import ShardNotes
 
 #: A limit, because peers can invent shards.
 _DUTIES_MAX: Final = 1024
-_ACK: Final = b"*3\r\n$3\r\nACK\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n"
 
 
 class Bus(Protocol):
@@ -133,5 +133,5 @@ class ShardLetters:
 
 def request_of(ack: Ack) -> bytes:
     """What a replica sends on its link: `ACK term offset`, unless it does not count yet."""
-    term, offset = b"%d" % ack.term, b"%d" % ack.offset
-    return _ACK % (len(term), term, len(offset), offset) if ack.is_complete else b""
+    words = b"ACK", b"%d" % ack.term, b"%d" % ack.offset
+    return encode_command(words) if ack.is_complete else b""

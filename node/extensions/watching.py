@@ -60,7 +60,7 @@ class KeyIndex(Protocol):
 
 
 class _Watch(NamedTuple):
-    #: None: any key, if it asks for values; else none.
+    #: None if it has no pattern.
     matches: Matcher | None
     function: Callable[[Change], None]
     #: What all keys that match begin with.
@@ -177,7 +177,7 @@ class Watchers:
 
     def _report_keys(self, places: Sequence[tuple[int, bytes]]) -> None:
         keyspace = self._keyspace
-        # All keys begin with nothing.
+        # The empty prefix matches every key.
         prefixes = b"" if keyspace.effects.marks_values else keyspace.effects.prefixes
         for index, some in groupby(places, _DATABASE):
             database = keyspace.database(index)

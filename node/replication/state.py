@@ -155,7 +155,7 @@ class Replication:
         has_stream = self.backlog is not None or self.is_synced
         if self.is_applying or self.has_lost_data or not has_stream:
             return None
-        database = self._stream.database or 0 if self.primary is None else self.stream_database
+        database = self.stream_database if self.is_replica else self._stream.database or 0
         return Position(self.history.identity, self.offset, database)
 
     # --- the stream of a primary -----------------------------------------------------------------

@@ -60,17 +60,18 @@ class LogGuard:
             self._files.flush(force=force)
         except FatalDiskError as failure:
             self._end_at_once(failure)
-        if self._files.feed.stream is not None:
-            self._tell_written()
+        self._tell_written()
         if self._files.wants_sync or self._files.is_guarded:
             self.begin_sync()
 
     def _tell_written(self) -> None:
         """Tell a durable shard how much of its log is in the file, or on disk if it must be."""
         files, stream = self._files, self._files.feed.stream
+        if stream is None:
+            return
         is_always = self._state.sync_policy == "always"
         position = files.synced_position if is_always else files.written_position
-        if stream is None or position is None or position is self._position_told:
+        if position is None or position is self._position_told:
             return
         if self._state.log_state is LogState.ON:
             self._position_told = position

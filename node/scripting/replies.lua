@@ -80,7 +80,7 @@ local function ask()
     if not host_service('may_send', reply_bytes) then error(DROPPED, 0) end
 end
 
--- Lines with a number, by that number. Lua takes longer to write one than for all the rest.
+-- Formatting a number is the slowest part of a reply, so the lines for small ones are cached.
 local function lines_of(form)
     return setmetatable({}, {__index = function(lines, number)
         local line = format(form, number)

@@ -18,6 +18,7 @@ from .words import bytes_of, stem_of, text_of, words_of
 
 #: A longer list of sorted numbers is divided.
 _BUCKET_MAX: Final = 256
+#: How many recent values a column of tags remembers, and how long each may be.
 _KNOWN_MAX: Final = 256
 _KNOWN_BYTES_MAX: Final = 64
 #: No word contains it, since all are in lower case.

@@ -45,8 +45,8 @@ _DROPPED: Final = b"DROPPED"
 #: The name under which the identities of dropped indexes are kept, and how many.
 _DROPPED_NAME: Final = b"ft.dropped"
 _DROPPED_MAX: Final = 1000
-#: The places in the command that creates an index or an alias, after `_FT.CHANGE` and a verb.
-IDENTITY, NAME, SCHEMA = 2, 3, 4
+#: The places in the command that creates an index or an alias, after `_FT.CHANGE`.
+_VERB, IDENTITY, NAME, SCHEMA = 1, 2, 3, 4
 
 READERS: Final[dict[bytes, Reader]] = {}
 CHANGERS: Final[dict[bytes, Changer]] = {}
@@ -204,13 +204,15 @@ def agree_on(shards: Shards, name: bytes) -> Waiting[None]:
     living = [definitions[identity] for identity in sorted(definitions.keys() - dropped)]
     # If clients have created it at the same time, the last one wins. An index hides an alias.
     named = [each for each in living if each[NAME] == name]
-    winners = sorted(named, key=lambda each: each[1] == b"CREATE")[-1:]
-    losers = [each for each in named if each[1] == winners[0][1] and each is not winners[0]]
-    if winners and winners[0][1] == b"ALIAS":
-        targets = [each for each in living if each[1] == b"CREATE" and each[NAME] == winners[0][-1]]
+    winners = sorted(named, key=lambda each: each[_VERB] == b"CREATE")[-1:]
+    losers = [each for each in named if each[_VERB] == winners[0][_VERB] and each is not winners[0]]
+    if winners and winners[0][_VERB] == b"ALIAS":
+        targets = [
+            each for each in living if each[_VERB] == b"CREATE" and each[NAME] == winners[0][-1]
+        ]
         winners = [targets[-1], *winners] if targets else []
     for each in [*(definitions[identity] for identity in sorted(dropped)), *losers]:
-        verb = "DROP" if each[1] == b"CREATE" else "UNALIAS"
+        verb = "DROP" if each[_VERB] == b"CREATE" else "UNALIAS"
         yield from shards.ask("_FT.CHANGE", verb, each[IDENTITY], each[NAME])
     for words in winners:
         yield from shards.ask(*words)
