@@ -10,7 +10,7 @@ import os
 import re
 import shlex
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
@@ -21,7 +21,7 @@ from . import measure
 from .conditions import CONDITIONS, compare_conditions
 from .features import FEATURES, Feature
 from .memory import compare_elements, compare_keys
-from .report import Comparison, as_json, compare, lines_of, markdown, table
+from .report import Comparison, FigureRow, as_json, compare, lines_of, markdown, table
 from .workloads import BUILD, START, WORKLOADS, Workload
 
 _QUICK_SCALE = 0.15
@@ -76,7 +76,7 @@ def _run_simple(workload: Workload, server: ServerProcess, scale: float) -> meas
 
 def _compare_load(
     commands: Sequence[tuple[str, ...]], options: argparse.Namespace, processor: int | None
-) -> list[Comparison]:
+) -> Iterator[Comparison]:
     is_brief = options.quick and not options.only
     simple = [
         Feature(each.name, each.goals, partial(_run_simple, each))
@@ -86,9 +86,8 @@ def _compare_load(
     known = simple if is_brief else simple + FEATURES
     chosen = [each for each in known if re.search(options.only, each.name, re.I)]
     if not chosen:
-        return []
+        return
     scale = _QUICK_SCALE if options.quick else 1.0
-    comparisons = []
     with ExitStack() as stack:
         servers = [stack.enter_context(ServerProcess(each, _PRODUCTION)) for each in commands]
         for server in servers:
@@ -97,29 +96,42 @@ def _compare_load(
             _tell(f"{count}/{len(chosen)} {feature.name}")
             turns = [partial(_run_or_skip, feature, each, scale) for each in servers]
             figures = measure.alternate(turns, options.rounds)
-            comparisons.append(compare(feature.name, feature.goals, figures))
-    return comparisons
+            yield compare(feature.name, feature.goals, figures)
 
 
 def _compare_size_and_start(
     commands: Sequence[tuple[str, ...]], options: argparse.Namespace
-) -> list[Comparison]:
-    comparisons = []
+) -> Iterator[Comparison]:
     key_count = 100_000 if options.quick else 1_000_000
     if re.search(options.only, "memory"):
         _tell(f"memory of {key_count} keys")
-        comparisons.append(compare_keys(commands, key_count))
+        yield compare_keys(commands, key_count)
     if options.only or not options.quick:
-        comparisons += compare_elements(commands, options.only, is_quick=options.quick)
+        yield from compare_elements(commands, options.only, is_quick=options.quick)
     if re.search(options.only, "start"):
         _tell("start")
         turns = [partial(measure.measure_start, command) for command in commands]
         figures = measure.alternate(turns, rounds=5)
-        comparisons.append(compare("start", (START,), figures))
+        yield compare("start", (START,), figures)
     if re.search(options.only, "build"):
         _tell("build")
-        comparisons.append(compare("build", BUILD, [measure.measure_build()]))
-    return comparisons
+        yield compare("build", BUILD, [measure.measure_build()])
+
+
+def _compare_all(
+    commands: Sequence[tuple[str, ...]], options: argparse.Namespace
+) -> Iterator[Comparison]:
+    measure.require_program("redis-benchmark", "redis-tools")
+    processor = measure.split_processors()
+    if processor is None:
+        _tell("one processor only: load and server disturb each other")
+    yield from _compare_load(commands, options, processor)
+    conditions = [each for each in CONDITIONS if re.search(options.only, each.name, re.I)]
+    if conditions and (options.only or not options.quick):
+        _tell(f"{len(conditions)} conditions, each on fresh servers")
+        scale = _QUICK_SCALE if options.quick else 1.0
+        yield from compare_conditions(commands, conditions, processor, options.rounds, scale)
+    yield from _compare_size_and_start(commands, options)
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
@@ -135,27 +147,24 @@ def main(arguments: Sequence[str] | None = None) -> int:
     ]
     # Servers start as for a user, whose first start creates the bytecode cache.
     os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    rows: list[FigureRow] = []
+    exit_code = 0
     try:
-        measure.require_program("redis-benchmark", "redis-tools")
-        processor = measure.split_processors()
-        if processor is None:
-            _tell("one processor only: load and server disturb each other")
-        comparisons = _compare_load(commands, options, processor)
-        conditions = [each for each in CONDITIONS if re.search(options.only, each.name, re.I)]
-        if options.only or not options.quick:
-            _tell(f"{len(conditions)} conditions, each on fresh servers")
-            scale = _QUICK_SCALE if options.quick else 1.0
-            comparisons += compare_conditions(
-                commands, conditions, processor, options.rounds, scale
-            )
-        comparisons += _compare_size_and_start(commands, options)
-    except (StartError, CallError) as failure:
-        _tell(str(failure))
-        return 1
+        for comparison in _compare_all(commands, options):
+            rows += (new := lines_of([comparison]))
+            for row in new:
+                if row.goal:
+                    _tell("    " + "  ".join(row.cells()))
+    except (StartError, CallError, KeyboardInterrupt) as failure:
+        # A whole run takes half an hour: what it has measured so far is still printed.
+        _tell(str(failure) or "interrupted")
+        exit_code = 1
+        if not rows:
+            return exit_code
     shape = as_json if options.json else markdown if options.markdown else table
     others = " or ".join(dict.fromkeys(map(_name, commands[:-1])))
-    print(shape([others, _name(commands[-1])], lines_of(comparisons)))
-    return 0
+    print(shape([others, _name(commands[-1])], rows))
+    return exit_code
 
 
 if __name__ == "__main__":

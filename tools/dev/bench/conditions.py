@@ -4,7 +4,7 @@ Each measurement starts a server of its own, since an earlier one would leave it
 in memory, to the next.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing
 from functools import partial
 from time import monotonic, sleep
@@ -61,16 +61,11 @@ def compare_conditions(
     processor: int | None,
     rounds: int,
     scale: float,
-) -> list[Comparison]:
+) -> Iterator[Comparison]:
     """Measure the servers alternately under each condition."""
-    return [
-        compare(
-            each.name,
-            CHEAPEST,
-            alternate([partial(_measure, each, one, processor, scale) for one in commands], rounds),
-        )
-        for each in conditions
-    ]
+    for each in conditions:
+        turns = [partial(_measure, each, command, processor, scale) for command in commands]
+        yield compare(each.name, CHEAPEST, alternate(turns, rounds))
 
 
 def _measure(

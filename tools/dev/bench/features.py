@@ -20,7 +20,7 @@ from attrs import frozen
 from ...local.server_process import ServerProcess, StartError
 from ...wire import Caller, encode
 from .measure import Figures, run_load, run_workload
-from .workloads import VALUE_BYTES, Goal, Workload
+from .workloads import CHEAPEST, VALUE_BYTES, Goal, Workload
 
 _ONE_LINE: Final = "return redis.call('GET', KEYS[1])"
 #: Up to ten requests per second and a hundred at once; the result is the CPU time of the server.
@@ -76,14 +76,14 @@ def _run_script(script: str, workload: Workload, server: ServerProcess, scale: f
 def _evaluate(name: str, pipeline: int, requests: int) -> Feature:
     command = ("EVAL", _ONE_LINE, "1", _KEY)
     workload = Workload(name, command, 50, pipeline, requests, (), _FILLED)
-    return Feature(name, (), partial(_run_script, _ONE_LINE, workload))
+    return Feature(name, CHEAPEST, partial(_run_script, _ONE_LINE, workload))
 
 
 def _take_tokens(name: str) -> Feature:
     sha = hashlib.sha1(_TOKEN_BUCKET.encode(), usedforsecurity=False).hexdigest()
     command = ("EVALSHA", sha, "1", "bucket:__rand_int__", "10", "100", "1")
     workload = Workload(name, command, 50, 1, 60_000, ())
-    return Feature(name, (), partial(_run_script, _TOKEN_BUCKET, workload))
+    return Feature(name, CHEAPEST, partial(_run_script, _TOKEN_BUCKET, workload))
 
 
 # --- transactions --------------------------------------------------------------------------------
@@ -254,8 +254,8 @@ FEATURES: Final[list[Feature]] = [
     _evaluate("EVAL of one line", 1, 100_000),
     _evaluate("EVAL of one line -P 16", 16, 200_000),
     _take_tokens("EVALSHA of the token bucket"),
-    Feature("MULTI of 10 SET, EXEC", (), _run_transactions),
-    Feature(f"PUBLISH to {_SUBSCRIBERS}", (), _run_publish),
+    Feature("MULTI of 10 SET, EXEC", CHEAPEST, _run_transactions),
+    Feature(f"PUBLISH to {_SUBSCRIBERS}", CHEAPEST, _run_publish),
     _cost("GET while a user is restricted", _another_user, goals=_COST_GOAL),
     _cost("GET while a client tracks", _another_tracker, goals=_COST_GOAL),
     _cost("GET by a restricted user", _another_user, "--user", _USER[0], "-a", _USER[1]),

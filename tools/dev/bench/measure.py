@@ -15,6 +15,7 @@ from contextlib import closing
 from pathlib import Path
 from statistics import median
 from tempfile import TemporaryDirectory
+from time import sleep
 from typing import Final, Protocol
 
 from ...local.server_process import ServerProcess, StartError
@@ -97,6 +98,9 @@ def run_workload(server: ServerProcess, workload: Workload, scale: float) -> Fig
                 numbers = range(start, min(start + _FILL_BATCH, fill.count))
                 elements = [word.format(n) for n in numbers for word in fill.element]
                 caller.call(*fill.command, *elements)
+        # Clustrio frees the old data in the background, which is no part of this workload.
+        while "lazyfree_pending_objects:0" not in str(caller.call("INFO", "memory")):
+            sleep(0.01)
     return run_load(server, workload, scale)
 
 

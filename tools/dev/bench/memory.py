@@ -113,13 +113,11 @@ def compare_keys(commands: Sequence[Sequence[str]], count: int) -> Comparison:
 
 def compare_elements(
     commands: Sequence[Sequence[str]], only: str, *, is_quick: bool
-) -> list[Comparison]:
+) -> Iterator[Comparison]:
     """Measure all collections of matching shapes in all servers."""
-    comparisons = []
     for kind in KINDS:
         for shape in _QUICK_SHAPES if is_quick else SHAPES:
             name = f"memory: {kind.name} of {shape.name}"
             if re.search(only, name, re.I):
                 turns = [partial(measure_elements, each, kind, shape) for each in commands]
-                comparisons.append(compare(name, (GOAL,), alternate(turns, rounds=1)))
-    return comparisons
+                yield compare(name, (GOAL,), alternate(turns, rounds=1))

@@ -161,8 +161,8 @@ def _long(name: str, *command: str, requests: int, fills: tuple[Fill, ...] = ())
     return Workload(name, command, 50, 1, requests, CHEAPEST, prepare, fills, is_basic=False)
 
 
-#: Further commands with a function in the compiled core, by the command that creates their data.
-#: They run in pipelines of 16; `#` stands for a random number.
+#: Further commands, by the command that creates their data; among them, what Celery, Sidekiq,
+#: BullMQ, RQ and django-redis send. They run in pipelines of 16; `#` stands for a random number.
 _BRIEF: Final[Mapping[str, tuple[str, ...]]] = {
     "SET key:# 5": (
         "STRLEN key:#",
@@ -179,11 +179,26 @@ _BRIEF: Final[Mapping[str, tuple[str, ...]]] = {
         "PEXPIRE key:# 1000000",
         "TTL key:#",
         "PTTL key:#",
+        "PEXPIREAT key:# 4000000000000",
+        "SET key:# value NX PX 30000",
+        "GETEX key:# EX 1000",
+        "APPEND key:# value",
+        "GETRANGE key:# 0 0",
+        "TYPE key:#",
+        "OBJECT ENCODING key:#",
+        "WATCH key:1",
         "SCAN 0",
+        "SCAN 0 MATCH key:*1 COUNT 100",
         "TIME",
         "PUBSUB NUMSUB news",
     ),
-    "SETBIT bits 1000000 1": ("BITFIELD bits INCRBY u8 0 1", "SETBIT bits # 1", "GETBIT bits #"),
+    "SET key:# 5 EX 1000": ("PERSIST key:#",),
+    "SET key 5": ("RENAME key key",),
+    "SETBIT bits:# 200 1": (
+        "BITFIELD bits:# INCRBY u16 48 1",
+        "SETBIT bits:# 100 1",
+        "GETBIT bits:# 100",
+    ),
     "HSET hash:# field 5 other value": (
         "HMSET hash:# field 7 other value",
         "HINCRBY hash:# field 1",
@@ -198,6 +213,8 @@ _BRIEF: Final[Mapping[str, tuple[str, ...]]] = {
         "HRANDFIELD hash:#",
         "HLEN hash:#",
         "HDEL hash:# field",
+        "HEXPIRE hash:# 1000 FIELDS 1 field",
+        "HSCAN hash:# 0",
     ),
     "RPUSH list value": (
         "LLEN list",
@@ -205,7 +222,8 @@ _BRIEF: Final[Mapping[str, tuple[str, ...]]] = {
         "RPOPLPUSH list list",
         "LMPOP 1 list LEFT",
         "BLPOP list 1",
-        "BRPOP list 1",
+        "BRPOP urgent normal list 1",
+        "BLMOVE list other LEFT RIGHT 1",
         "LTRIM list 0 1000000",
         "LSET list 0 other",
     ),
@@ -224,6 +242,7 @@ _BRIEF: Final[Mapping[str, tuple[str, ...]]] = {
         "SRANDMEMBER set 3",
         "SMOVE set other element:#",
         "SCARD set",
+        "SSCAN set 0",
     ),
     "SADD few one two three four five": ("SMEMBERS few", "SINTER few few", "SUNION few few"),
     "ZADD zset # element:#": (
@@ -236,6 +255,10 @@ _BRIEF: Final[Mapping[str, tuple[str, ...]]] = {
         "ZREVRANGEBYSCORE zset # -inf LIMIT 0 10",
         "ZCOUNT zset # +inf",
         "ZREMRANGEBYSCORE zset 10 20",
+        "ZREMRANGEBYRANK zset 0 -1000001",
+        "ZRANGE zset -inf # BYSCORE LIMIT 0 1",
+        "ZSCAN zset 0",
+        "ZADD zset XX # element:#",
         "ZADD zset GT CH # element:#",
         "ZMSCORE zset element:# element:#",
         "ZRANK zset element:#",
@@ -254,6 +277,7 @@ _BRIEF: Final[Mapping[str, tuple[str, ...]]] = {
         "XLEN stream",
         "XDEL stream 1-#",
         "XTRIM stream MAXLEN 1000",
+        "XTRIM stream MAXLEN ~ 10000",
     ),
     "GEOADD places 2.# 48.# place:#": ("GEOADD places 2.# 48.# place:#",),
     # All over an area of 100 by 10 degrees.
