@@ -145,7 +145,7 @@ def _object(session: Session, args: list[bytes]) -> bytes:
         % (
             id(value),
             SHARED_COUNT if is_shared_integer(value) else 1,
-            encoding_name(value, session.kernel.config),
+            encoding_name(value),
             used_s & _LRU_CLOCK_MASK,
             idle_s,
         ),
@@ -200,7 +200,7 @@ def _key_statistics(session: Session, args: list[bytes]) -> bytes:
     if not session.db.exists(args[2]):
         raise NO_SUCH_KEY
     value = _value(session, args[2])
-    encoding = encoding_name(value, session.kernel.config)
+    encoding = encoding_name(value)
     if encoding not in (b"hashtable", b"skiplist"):
         raise CommandError(
             b"ERR The value stored at the specified key is not represented using an hash table",
@@ -213,7 +213,7 @@ def _string_lengths(session: Session, args: list[bytes]) -> bytes:
     """Returns the lengths of a key and its string."""
     key = args[2]
     value = _value(session, key)
-    if encoding_name(value, session.kernel.config) not in (b"embstr", b"raw"):
+    if encoding_name(value) not in (b"embstr", b"raw"):
         raise CommandError(b"ERR Not an sds encoded string.")
     return simple(
         b"key_sds_len:%d, key_sds_avail:0, key_zmalloc: %d, val_sds_len:%d, val_sds_avail:0, "
@@ -225,7 +225,7 @@ def _string_lengths(session: Session, args: list[bytes]) -> bytes:
 def _listpack(session: Session, args: list[bytes]) -> bytes:
     """Accepted for values in a compact encoding; shows nothing."""
     value = _value(session, args[2])
-    if encoding_name(value, session.kernel.config) != b"listpack":
+    if encoding_name(value) != b"listpack":
         raise CommandError(b"ERR Not a listpack encoded object.")
     return simple(b"Compact values have no listpack here.")
 
@@ -234,7 +234,7 @@ def _listpack(session: Session, args: list[bytes]) -> bytes:
 def _quicklist(session: Session, args: list[bytes]) -> bytes:
     """Accepted for long lists; shows nothing."""
     value = _value(session, args[2])
-    if encoding_name(value, session.kernel.config) != b"quicklist":
+    if encoding_name(value) != b"quicklist":
         raise CommandError(b"ERR Not a quicklist encoded object.")
     return simple(b"Long lists have no quicklist here.")
 

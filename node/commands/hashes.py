@@ -12,8 +12,8 @@ from ..core.plain_hashes import (
     whole_hash_at,
 )
 from ..core.plain_members import reply_random, reply_several
+from ..core.plain_scanning import cursor_in
 from ..core.vocabulary import Call, Word, integer_in, integer_text, is_integer, size_of
-from ..data.field_expiry import hash_to_read
 from ..dispatch.registry import (
     CHANGE_KEY,
     DELETE_KEY,
@@ -24,10 +24,9 @@ from ..dispatch.registry import (
     family,
     since,
 )
-from ..dispatch.session import Session
 from ..errors import OUT_OF_RANGE, SYNTAX, CommandError, wrong_arity
 from .arguments import signed_count
-from .scan_collections import EMPTY_SCAN, parse_cursor, parse_scan_options, scan_reply, scan_step
+from .scan import step_in
 
 command = family("hash")
 
@@ -255,15 +254,8 @@ def hrandfield(call: Call) -> None:
 
 @command("HSCAN key cursor [MATCH pattern] [COUNT count] [NOVALUES]", "readonly", READ_KEY)
 @since("2.8.0", "O(1) per call, O(N) for a whole round", tips="nondeterministic_output")
-def hscan(session: Session, args: list[bytes]) -> bytes:
+@in_core
+def hscan(call: Call) -> None:
     """Returns some fields with their values, and the cursor for the next call."""
-    cursor = parse_cursor(args[2])
-    value = hash_to_read(session.db, args[1])
-    if value is None:
-        return EMPTY_SCAN
-    options = parse_scan_options(args, b"NOVALUES")
-    whole = value.names() if value.is_compact else None
-    following, fields = scan_step(value, cursor, options, whole)
-    if options.leaves_out_values:
-        return scan_reply(following, fields)
-    return scan_reply(following, [text for field in fields for text in (field, value[field])])
+    cursor: int = cursor_in(call.word(2))
+    step_in(call, whole_hash_at(call, 1), cursor, True, False)

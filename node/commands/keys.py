@@ -5,16 +5,15 @@ from typing import Final
 
 from ...slots.keyspec import key_range, one_key
 from ..core import in_core
-from ..core.vocabulary import Call, integer_in, integer_text
+from ..core.plain_keys import pass_key
+from ..core.vocabulary import Call, integer_in, integer_text, is_same
 from ..data.database import Database
 from ..dispatch.registry import CHANGE_KEY, LOOK_KEY, Trait, family, since
 from ..dispatch.session import Session
 from ..errors import DB_OUT_OF_RANGE, NO_SUCH_KEY, NOT_AN_INT, SAME_OBJECT, SYNTAX, CommandError
 from ..persistence.status import Persistence
 from ..resp.encoder import OK, ONE, ZERO, integer
-from ..values.kinds import copy_value
 from ..values.numbers import parse_integer
-from .arguments import options_from
 
 command = family("generic")
 
@@ -106,47 +105,12 @@ def type_(call: Call) -> None:
 # --- moving and copying ----------------------------------------------------------------------
 
 
-def _move(source: Database, old: bytes, target: Database, new: bytes, value: object) -> None:
-    """Move a key with its expiry time."""
-    expiry = source.expiry(old)
-    source.delete(old)
-    _place(target, new, value, expiry)
-
-
-def _place(target: Database, key: bytes, value: object, expiry: int | None) -> None:
-    """Store a value that comes from another place, with the lifetime that it had there."""
-    # What stood there goes first, so that the key counts as a new one.
-    target.delete(key)
-    target.set(key, value)
-    if expiry is not None:
-        target.expire_at(key, expiry)
-
-
-def _announce_move(
-    source: Database, old: bytes, left: bytes, target: Database, new: bytes, came: bytes
-) -> None:
-    """Announce a change of two keys that counts as one."""
-    source.changed(old, "g", left)
-    target.changed(new, "g", came, 0)
-
-
-def _rename(session: Session, args: list[bytes], may_replace: bool) -> bool:
-    _, old, new = args
-    db = session.db
-    value = db.for_write(old)
-    if value is None:
+def _rename(call: Call, may_replace: bool) -> bool:
+    if not call.use(1):
         raise NO_SUCH_KEY
-    if old == new:
+    if is_same(call.word(1), call.word(2)):
         return may_replace
-    replaced = db.for_write(new)
-    if replaced is not None:
-        if not may_replace:
-            return False
-        if type(replaced) is not bytes:
-            session.kernel.garbage.free_later(replaced)
-    _move(db, old, db, new, value)
-    _announce_move(db, old, b"rename_from", db, new, b"rename_to")
-    return True
+    return pass_key(call, call.client.db, False, may_replace)
 
 
 @command(
@@ -155,10 +119,11 @@ def _rename(session: Session, args: list[bytes], may_replace: bool) -> bool:
     (one_key(1, "RW", "ACCESS", "DELETE"), one_key(2, "OW", "UPDATE")),
 )
 @since("1.0.0")
-def rename(session: Session, args: list[bytes]) -> bytes:
+@in_core
+def rename(call: Call) -> None:
     """Renames a key, and overwrites the new name if it exists."""
-    _rename(session, args, True)
-    return OK
+    _rename(call, True)
+    call.reply_ok()
 
 
 @command(
@@ -167,16 +132,16 @@ def rename(session: Session, args: list[bytes]) -> bytes:
     (one_key(1, "RW", "ACCESS", "DELETE"), one_key(2, "OW", "INSERT")),
 )
 @since("1.0.0")
-def renamenx(session: Session, args: list[bytes]) -> bytes:
+@in_core
+def renamenx(call: Call) -> None:
     """Renames a key, unless the new name exists."""
-    return ONE if _rename(session, args, False) else ZERO
+    call.reply_integer(1 if _rename(call, False) else 0)
 
 
-def _database_number(session: Session, text: bytes) -> int:
-    index = integer_in(text)
+def _database_number(index: int, count: int) -> int:
     if not _INT_MIN <= index <= _INT_MAX:
         raise NOT_AN_INT
-    if not 0 <= index < session.kernel.keyspace.database_count:
+    if not 0 <= index < count:
         raise DB_OUT_OF_RANGE
     return index
 
@@ -196,15 +161,11 @@ def move(session: Session, args: list[bytes]) -> bytes:
     if keyspace.clustered and keyspace.database_count == 1:
         raise CommandError(b"ERR MOVE is not allowed in cluster mode")
     source = session.db
-    target = keyspace.database(_database_number(session, number))
+    target = keyspace.database(_database_number(integer_in(number), keyspace.database_count))
     if source is target:
         raise SAME_OBJECT
-    value = source.for_write(key)
-    if value is None or target.for_write(key) is not None:
-        return ZERO
-    _move(source, key, target, key, value)
-    _announce_move(source, key, b"move_from", target, key, b"move_to")
-    return ONE
+    exists = source.for_write(key) is not None
+    return ONE if exists and source.pass_key(key, target, key, "move", None) else ZERO
 
 
 def _databases_of_copy(args: Sequence[bytes]) -> list[int]:
@@ -219,31 +180,27 @@ def _databases_of_copy(args: Sequence[bytes]) -> list[int]:
     databases=_databases_of_copy,
 )
 @since("6.2.0", "O(N) in the number of elements; O(1) for a string")
-def copy(session: Session, args: list[bytes]) -> bytes:
+@in_core
+def copy(call: Call) -> None:
     """Copies a key with its expiry time."""
-    index, replaces = session.db.index, False
-    for option, words in options_from(args, 3, DB=1, REPLACE=0):
-        if option == "DB":
-            index = _database_number(session, words[0])
-        else:
+    target = call.client.db
+    replaces: bool = False
+    index: int = 3
+    while index < call.count:
+        if call.is_word(index, b"REPLACE"):
             replaces = True
-    old, new = args[1], args[2]
-    source = session.db
-    target = session.kernel.keyspace.database(index)
-    if source is target and old == new:
+        elif call.is_word(index, b"DB") and index + 1 < call.count:
+            index += 1
+            keyspace = call.client.kernel.keyspace
+            number: int = _database_number(call.integer(index), keyspace.database_count)
+            target = keyspace.database(number)
+        else:
+            raise SYNTAX
+        index += 1
+    if target is call.client.db and is_same(call.word(1), call.word(2)):
         raise SAME_OBJECT
-    value = source.get(old)
-    if value is None:
-        return ZERO
-    replaced = target.for_write(new)
-    if replaced is not None:
-        if not replaces:
-            return ZERO
-        if type(replaced) is not bytes:
-            session.kernel.garbage.free_later(replaced)
-    _place(target, new, copy_value(value), source.expiry(old))
-    target.changed(new, "g", b"copy_to")
-    return ONE
+    call.only_read()
+    call.reply_integer(1 if call.use(1) and pass_key(call, target, True, replaces) else 0)
 
 
 # --- whole databases -------------------------------------------------------------------------

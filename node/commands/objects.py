@@ -3,13 +3,15 @@
 from typing import Any, Final
 
 from ...slots.keyspec import one_key
-from ..core import FREQUENCY
+from ..core import FREQUENCY, in_core
+from ..core.plain_keys import reply_encoding
+from ..core.vocabulary import Call
 from ..dispatch.registry import command, since
 from ..dispatch.session import Session
 from ..errors import CommandError
 from ..features.memory_limit import MemoryLimit
-from ..resp.encoder import ONE, bulk, integer
-from ..values.kinds import SHARED_COUNT, encoding_name, is_shared_integer
+from ..resp.encoder import ONE, integer
+from ..values.kinds import SHARED_COUNT, is_shared_integer
 from .containers import container
 
 _KEY: Final = (one_key(2, "RO"),)
@@ -38,12 +40,10 @@ def _look(session: Session, key: bytes) -> Any | None:
 
 @command("OBJECT ENCODING key", "readonly", _KEY)
 @since("2.2.3", tips="nondeterministic_output")
-def encoding(session: Session, args: list[bytes]) -> bytes:
+@in_core
+def encoding(call: Call) -> None:
     """Returns the encoding of a value."""
-    value = _look(session, args[2])
-    if value is None:
-        return session.encoder.null
-    return bulk(encoding_name(value, session.kernel.config))
+    reply_encoding(call, 2)
 
 
 @command("OBJECT FREQ key", "readonly", _KEY)

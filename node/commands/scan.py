@@ -1,9 +1,9 @@
-"""Iterates over keys: KEYS, SCAN and RANDOMKEY."""
+"""Iterates over keys (KEYS, SCAN and RANDOMKEY), and over the members of collections."""
 
 from typing import Final
 
 from ..core import in_core
-from ..core.plain_scanning import cursor_in, reply_step
+from ..core.plain_scanning import Scannable, cursor_in, reply_members_step, reply_step
 from ..core.vocabulary import Call
 from ..dispatch.registry import family, since
 from ..dispatch.session import Session
@@ -48,6 +48,13 @@ def randomkey(session: Session, args: list[bytes]) -> bytes:
     return session.encoder.null if key is None else bulk(key)
 
 
+def _count_at(call: Call, index: int) -> int:
+    """Read `COUNT count`; anything else is an error."""
+    if index + 1 == call.count or not call.is_word(index, b"COUNT") or call.integer(index + 1) < 1:
+        raise SYNTAX
+    return call.integer(index + 1)
+
+
 def _step(call: Call, first_option: int, end: int) -> None:
     """Read the cursor and `[MATCH pattern] [COUNT count] [TYPE type]`, and go on from there."""
     cursor: int = cursor_in(call.word(1))
@@ -56,19 +63,37 @@ def _step(call: Call, first_option: int, end: int) -> None:
     kind: int = 0
     index: int
     for index in range(first_option, call.count, 2):
-        if index + 1 == call.count:
-            raise SYNTAX
-        if call.is_word(index, b"COUNT"):
-            count = call.integer(index + 1)
-            if count < 1:
-                raise SYNTAX
-        elif call.is_word(index, b"MATCH"):
+        if index + 1 < call.count and call.is_word(index, b"MATCH"):
             pattern = index + 1
-        elif call.is_word(index, b"TYPE"):
+        elif index + 1 < call.count and call.is_word(index, b"TYPE"):
             kind = index + 1
         else:
-            raise SYNTAX
+            count = _count_at(call, index)
     reply_step(call, cursor, end, count, pattern, kind)
+
+
+def step_in(call: Call, value: Scannable, cursor: int, has_values: bool, has_scores: bool) -> None:
+    """Read the options of HSCAN, SSCAN or ZSCAN, and go on from the cursor.
+
+    As in Redis, an invalid cursor is an error even if the key is missing, but options are not.
+    """
+    count: int = _DEFAULT_COUNT
+    pattern: int = 0
+    is_brief: bool = not has_values and not has_scores
+    index: int = 3
+    while index < call.count and len(value):
+        if (has_values and call.is_word(index, b"NOVALUES")) or (
+            has_scores and call.is_word(index, b"NOSCORES")
+        ):
+            is_brief = True
+            index += 1
+            continue
+        if index + 1 < call.count and call.is_word(index, b"MATCH"):
+            pattern = index + 1
+        else:
+            count = _count_at(call, index)
+        index += 2
+    reply_members_step(call, value, cursor, count, pattern, is_brief)
 
 
 @command("SCAN cursor [MATCH pattern] [COUNT count] [TYPE type]", "readonly")

@@ -9,13 +9,13 @@ from typing import Final
 from ...slots.keyspec import one_key
 from ..core import SetValue, in_core
 from ..core.plain_members import reply_random, reply_several
+from ..core.plain_scanning import cursor_in
 from ..core.plain_sets import random_member, reply_all_members, set_at
 from ..core.vocabulary import Call
 from ..dispatch.registry import DELETE_KEY, INSERT_KEY, LOOK_KEY, READ_KEY, TAKE_KEY, family, since
-from ..dispatch.session import Session
 from ..errors import MUST_BE_POSITIVE, SYNTAX
 from .arguments import signed_count
-from .scan_collections import EMPTY_SCAN, parse_cursor, parse_scan_options, scan_reply, scan_step
+from .scan import step_in
 
 command = family("set")
 
@@ -178,13 +178,8 @@ def srandmember(call: Call) -> None:
 
 @command("SSCAN key cursor [MATCH pattern] [COUNT count]", "readonly", READ_KEY)
 @since("2.8.0", "O(1) per call, O(N) for a whole round", tips="nondeterministic_output")
-def sscan(session: Session, args: list[bytes]) -> bytes:
+@in_core
+def sscan(call: Call) -> None:
     """Returns some members of a set, and the cursor for the next call."""
-    cursor = parse_cursor(args[2])
-    value = session.db.typed(args[1], SetValue)
-    if value is None:
-        return EMPTY_SCAN
-    options = parse_scan_options(args)
-    whole = value.members() if value.is_compact else None
-    following, members = scan_step(value, cursor, options, whole)
-    return scan_reply(following, members)
+    cursor: int = cursor_in(call.word(2))
+    step_in(call, set_at(call, 1), cursor, False, False)

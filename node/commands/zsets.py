@@ -3,6 +3,7 @@
 from typing import Final
 
 from ..core import ZSetValue, in_core
+from ..core.plain_scanning import cursor_in
 from ..core.plain_zsets import new_zset, zset_at
 from ..core.vocabulary import Call
 from ..dispatch.registry import (
@@ -14,11 +15,9 @@ from ..dispatch.registry import (
     family,
     since,
 )
-from ..dispatch.session import Session
 from ..errors import OUT_OF_RANGE, SYNTAX, CommandError, wrong_arity
-from ..values.numbers import format_double_17g, format_double_shortest
 from .arguments import signed_count
-from .scan_collections import EMPTY_SCAN, parse_cursor, parse_scan_options, scan_reply, scan_step
+from .scan import step_in
 
 command = family("sorted-set")
 
@@ -318,18 +317,8 @@ def _pick_different(call: Call, zset: ZSetValue, count: int, with_scores: bool) 
 
 @command("ZSCAN key cursor [MATCH pattern] [COUNT count] [NOSCORES]", "readonly", READ_KEY)
 @since("2.8.0", "O(1) per call, O(N) for a whole round", tips="nondeterministic_output")
-def zscan(session: Session, args: list[bytes]) -> bytes:
+@in_core
+def zscan(call: Call) -> None:
     """Returns some members with their scores, and the cursor for the next call."""
-    cursor = parse_cursor(args[2])
-    value = session.db.typed(args[1], ZSetValue)
-    if value is None:
-        return EMPTY_SCAN
-    options = parse_scan_options(args, b"NOSCORES")
-    whole = value.members(0, len(value)) if value.is_compact else None
-    following, members = scan_step(value, cursor, options, whole)
-    if options.leaves_out_values:
-        return scan_reply(following, members)
-    # Redis formats scores in its compact encoding in a different way.
-    as_text = format_double_shortest if value.is_compact else format_double_17g
-    texts = [text for member in members for text in (member, as_text(value[member]))]
-    return scan_reply(following, texts)
+    cursor: int = cursor_in(call.word(2))
+    step_in(call, zset_at(call, 1), cursor, False, True)

@@ -172,45 +172,30 @@ cdef class Members(Buckets):
             found.append(object_of(&member.text))
         return found
 
-    def scan(self, uint64_t cursor, uint64_t count):
-        """One step of HSCAN or SSCAN: the next cursor (0: done), and some members."""
+    cdef uint64_t gather(self, uint64_t cursor, uint64_t count, Findings found) except? 1:
         cdef uint64_t hash = cursor << 32
-        cdef list found = []
         cdef Bucket *bucket
-        if cursor >> 32:
-            return 0, found
-        if self.places == NULL or (not cursor and count >= <uint64_t>self.size):
-            return 0, self._list_small(hash)
-        while True:
-            bucket = &self.buckets[self._number_of(hash)]
-            self._list_from(bucket, hash, found)
-            hash = bucket.first + (<uint64_t>1 << (63 - bucket.depth) << 1)
-            if not hash:
-                return 0, found
-            # Members with the same CRC32 stay together.
-            if <uint64_t>len(found) >= count and not hash & 0xFFFFFFFF:
-                return hash >> 32, found
-
-    cdef list _list_small(self, uint64_t hash):
         cdef Member member
         cdef Walk walk
-        cdef list found = []
-        memset(&walk, 0, sizeof(Walk))
-        while self.next(&walk, &member):
-            if public_hash(member.text) >= hash:
-                found.append(object_of(&member.text))
-        return found
-
-    cdef int _list_from(self, Bucket *bucket, uint64_t hash, list found) except -1:
-        """List the members of a bucket from a hash on."""
-        cdef const char *at = bucket.at
-        cdef Word text
-        while at < bucket.at + bucket.size:
-            text = read_piece(at)
-            if bucket.first >= hash or public_hash(text) >= hash:
-                found.append(object_of(&text))
-            at = past_member(at, self.has_values)
-        return 0
+        if cursor >> 32:
+            return 0
+        if self.places == NULL or (not cursor and count >= <uint64_t>self.size):
+            memset(&walk, 0, sizeof(Walk))
+            while self.next(&walk, &member):
+                if (not hash or public_hash(member.text) >= hash) and found.offer(member.text):
+                    found.take(member.value)
+            return 0
+        while True:
+            bucket, member.end = &self.buckets[self._number_of(hash)], 0
+            while member.end < bucket.size:
+                self._look_at(&member, bucket, bucket.at + member.end)
+                if ((bucket.first >= hash or public_hash(member.text) >= hash)
+                        and found.offer(member.text)):
+                    found.take(member.value)
+            hash = bucket.first + (<uint64_t>1 << (63 - bucket.depth) << 1)
+            # Members with the same CRC32 stay together.
+            if not hash or (found.seen >= count and not hash & 0xFFFFFFFF):
+                return hash >> 32
 
 
 def join_members(Members value not None, size_t longest, encode):

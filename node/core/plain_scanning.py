@@ -1,4 +1,4 @@
-"""What SCAN is written with, in plain Python.
+"""What SCAN and its relatives are written with, in plain Python.
 
 A database consists of 16384 slots, so a cursor is the number of the next one. Slots with many keys
 are returned in several steps, and the upper bits of the cursor contain a threshold in the order of
@@ -6,9 +6,15 @@ the keys' hashes. Adding or deleting keys affects neither part, so a key that ex
 whole scan is always returned.
 """
 
+from typing import Any
+
 from ...slots.hashing import SLOT_COUNT
+from ..values.numbers import format_double_17g, format_double_shortest
 from ..values.scanning import SLOT_KEYS_MAX, parse_cursor, read_pattern
 from .vocabulary import INTEGER_MAXIMUM, Call, Word
+
+#: A hash, a set or a sorted set; see `values.scancursor`.
+Scannable = Any
 
 
 def cursor_in(text: Word) -> int:
@@ -51,3 +57,23 @@ def reply_step(call: Call, cursor: int, end: int, count: int, pattern: int, kind
     call.reply_text(b"%d" % cursor)
     call.reply_array(len(keys))
     call.reply_texts(keys)
+
+
+def reply_members_step(
+    call: Call, value: Scannable, cursor: int, count: int, pattern: int, is_brief: bool
+) -> None:
+    """The same for members and, unless `is_brief`, their values; all at once if it is compact."""
+    cursor, members = (0, value.in_order()) if value.is_compact else value.scan(cursor, count)
+    matches = read_pattern(call.word(pattern))[0] if pattern else None
+    # Redis formats scores in its compact encoding in a different way.
+    text_of = format_double_shortest if value.is_compact else format_double_17g
+    texts: list[bytes] = []
+    for member in members if matches is None else filter(matches, members):
+        texts.append(member)
+        if not is_brief:
+            found = value[member]
+            texts.append(found if type(found) is bytes else text_of(found))
+    call.reply_array(2)
+    call.reply_text(b"%d" % cursor)
+    call.reply_array(len(texts))
+    call.reply_texts(texts)

@@ -143,6 +143,8 @@ class SetValue(set[bytes], Indexed):
         """All members, in Redis' order if it has one: an intset is sorted."""
         return sorted(self, key=int) if self.encoding == INTSET else list(self)
 
+    in_order = members
+
     def copy(self) -> "SetValue":
         """An independent copy; the bytes are shared."""
         other = SetValue(self.limits)

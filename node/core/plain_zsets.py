@@ -158,6 +158,10 @@ class ZSetValue(dict[bytes, float], Indexed):
             and max(map(len, self), default=0) <= self.limits.zset_max_listpack_value
         )
 
+    def in_order(self) -> list[bytes]:
+        """All members, by their scores."""
+        return self.members(0, len(self))
+
     def members(self, start: int, stop: int, is_reversed: bool = False) -> list[bytes]:
         """The members in a range of ranks, or in reverse order."""
         return [member for member, _ in self.pairs(start, stop, is_reversed)]

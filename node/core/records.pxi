@@ -183,11 +183,20 @@ cdef const char *find_piece(Bucket *bucket, Word *text, bint has_value) noexcept
     cdef const char *end = bucket.at + bucket.size
     cdef size_t size = text.size
     cdef Word found
-    cdef char last
-    if 0 < size < WIDE:
-        last = text.at[size - 1]  # Similar names differ at the end.
+    cdef uint32_t last = 0, other = 0
+    if 4 <= size < WIDE:
+        memcpy(&last, text.at + size - 4, 4)  # Similar names differ at the end.
         while at < end:
-            if <uint8_t>at[0] == size and at[size] == last and not memcmp(at + 1, text.at, size):
+            if <uint8_t>at[0] == size:
+                memcpy(&other, at + size - 3, 4)
+                if other == last and not memcmp(at + 1, text.at, size - 4):
+                    return at
+            at = past_member(at, has_value)
+        return NULL
+    if 0 < size < 4:
+        while at < end:
+            if (<uint8_t>at[0] == size and at[size] == text.at[size - 1]
+                    and at[1] == text.at[0] and at[1 + size // 2] == text.at[size // 2]):
                 return at
             at = past_member(at, has_value)
         return NULL

@@ -1,6 +1,6 @@
-"""What SCAN is written with; see `plain_scanning`."""
+"""What SCAN and its relatives are written with; see `plain_scanning`."""
 
-from ..values.scanning import SLOT_KEYS_MAX, parse_cursor, read_pattern
+from ..values.scanning import SLOT_KEYS_MAX, parse_cursor
 
 
 cdef int64_t cursor_in(Word text) except -1:
@@ -19,9 +19,11 @@ cdef int reply_step(
     cdef int64_t most = SLOT_KEYS_MAX
     cdef size_t before
     cdef Buffer *entries = &call.text
-    matches = None
+    cdef Findings found = None
     if pattern:
-        matches, first, last = read_pattern(object_of(&call.words[pattern]))
+        found = Findings.__new__(Findings)
+        found.use(call.words[pattern])
+        _, first, last = read_pattern(object_of(&call.words[pattern]))
     first, last = store.next_filled(max(slot, first)), min(last, <uint32_t>end)
     if first != slot:
         threshold, slot = 0, first
@@ -35,10 +37,10 @@ cdef int reply_step(
         slot = store.next_filled(slot + 1)
     call.reply_array(2)
     call.reply_text(integer_text(threshold * SLOT_COUNT + slot if slot < last else 0))
-    return reply_wanted(call, matches, object_of(&call.words[kind]).lower() if kind else None)
+    return reply_wanted(call, found, object_of(&call.words[kind]).lower() if kind else None)
 
 
-cdef int reply_wanted(Call call, matches, bytes kind) except -1:
+cdef int reply_wanted(Call call, Findings found, bytes kind) except -1:
     """Reply with the keys of the gathered entries that match, and delete those that are dead."""
     cdef Store store = call.store
     cdef Entry **entries = <Entry **>call.text.at
@@ -47,7 +49,7 @@ cdef int reply_wanted(Call call, matches, bytes kind) except -1:
     cdef list dead = None
     for index in range(call.text.size // sizeof(Entry *)):
         entry = entries[index]
-        if matches is not None and not matches(key_object(entry)):
+        if found is not None and not found.wants(Word(key_of(entry), key_size(entry))):
             continue
         if store.is_dead(entry):
             dead = dead or []
@@ -65,3 +67,18 @@ cdef int reply_wanted(Call call, matches, bytes kind) except -1:
             store._on_expired(key)
         store.effects.deliver(is_one=False)
     return 0
+
+
+cdef int reply_members_step(Call call, Collection value, int64_t cursor, int64_t count, int pattern,
+                            bint is_brief) except -1:
+    cdef Findings found = Findings.__new__(Findings)
+    found.is_brief = is_brief
+    if pattern:
+        found.use(call.words[pattern])
+    if value.is_compact:
+        cursor, count = 0, INTEGER_MAXIMUM
+    cursor = value.gather(cursor, count, found)
+    call.reply_array(2)
+    call.reply_text(integer_text(cursor))
+    call.reply_array(found.count)
+    return add(call.replies, found.texts.at, found.texts.size) if found.count else 0

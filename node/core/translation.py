@@ -16,7 +16,13 @@ from collections.abc import Mapping
 from typing import Any
 
 _MARK = "in_core"
-_TYPES = {"int": "int64_t", "float": "double", "bool": "bint", "None": "int"}
+_TYPES = {
+    "int": "int64_t",
+    "float": "double",
+    "bool": "bint",
+    "None": "int",
+    "Scannable": "Collection",
+}
 #: After `cdef ...(...)`: how callers notice an exception.
 _FAILURES = {
     "int": " except? -1",

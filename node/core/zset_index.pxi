@@ -41,9 +41,9 @@ cdef inline uint64_t member_hash(Word *text) noexcept:
 
 
 cdef inline uint64_t word_for(Word *text, uint64_t hash) noexcept:
-    """The word of a member, without the number of its block."""
+    """The word of a member, without the number of its block. Its code ends with its tag."""
     return (<uint64_t>(crc32_of(text) >> 16) << 48
-            | hash >> (64 - CODE_BITS) << NUMBER_BITS)
+            | (hash & (1 << CODE_BITS) - 1) << NUMBER_BITS)
 
 
 cdef inline uint64_t *words_in(MemberTable *table) noexcept:

@@ -215,39 +215,57 @@ cdef class ZSetValue(ScoreOrder):
 
     # --- scanning ---------------------------------------------------------------------------------
 
-    def scan(self, uint64_t cursor, int64_t count):
-        cdef list found = []
-        cdef uint64_t word, last = 0
-        if not cursor and count >= self.size:
-            return 0, self.members(0, self.size)
-        while cursor >> 32 == 0:
-            for word in self._words_from(cursor):
-                # Members whose CRC32 begins alike stay together.
-                if len(found) >= count and word >> 48 != last >> 48:
-                    return word >> 48 << 16, found
-                if word != last:
-                    self._add_found(word, cursor, found)
-                last = word
-            cursor = self._next_table(cursor)
-        return 0, found
+    cdef uint64_t gather(self, uint64_t cursor, uint64_t count, Findings found) except? 1:
+        cdef MemberPlace spot
+        cdef Buffer space
+        cdef uint64_t *words
+        cdef uint64_t last = 0
+        cdef size_t index, size
+        if not cursor and count >= <uint64_t>self.size:
+            if self.size:
+                spot = self._spot_at(0)
+            for index in range(self.size):
+                self._offer(self._text(&spot), self._score(&spot), found)
+                self._step(&spot, 1)
+            return 0
+        memset(&space, 0, sizeof(Buffer))
+        try:
+            while cursor >> 32 == 0:
+                size = self._words_from(cursor, &space)
+                words = <uint64_t *>space.at
+                # Most steps need only the first few, so they are sorted as they go.
+                if size > 2 * TABLE_WORDS:
+                    qsort(words, size, sizeof(uint64_t), compare_numbers)
+                for index in range(size):
+                    if size <= 2 * TABLE_WORDS:
+                        put_least_first(words + index, size - index)
+                    # Members whose CRC32 begins alike stay together.
+                    if found.seen >= count and words[index] >> 48 != last >> 48:
+                        return words[index] >> 48 << 16
+                    if words[index] != last:
+                        self._offer_word(words[index], cursor, found)
+                    last = words[index]
+                cursor = self._next_table(cursor)
+            return 0
+        finally:
+            free(space.at)
 
-    cdef list _words_from(self, uint64_t cursor):
-        """The words of the members in the table of a cursor that belong behind it, in order."""
-        cdef MemberTable *table
+    cdef size_t _words_from(self, uint64_t cursor, Buffer *space) except? 0:
+        """Collect the words in the table of a cursor that belong behind it; returns how many."""
+        cdef MemberTable *table = table_for(&self.index, cursor << 32) if self.group_count else NULL
         cdef Word text
-        cdef uint32_t place
+        cdef size_t place, size = 0, room = self.size if table == NULL else table.room
         cdef uint64_t word
-        cdef list words = []
-        if not self.group_count:
-            for place in range(self.size):
-                text = text_in(self.single.at, place)
-                words.append(word_for(&text, member_hash(&text)) | 1)
-        else:
-            table = table_for(&self.index, cursor << 32)
-            for place in range(table.room):
-                if words_in(table)[place]:
-                    words.append(words_in(table)[place])
-        return sorted([word for word in words if word >> 48 >= cursor >> 16])
+        reserve(space, (room + 1) * sizeof(uint64_t))
+        for place in range(room):
+            if table == NULL:
+                text = text_in(self.single.at, <int>place)
+                word = word_for(&text, member_hash(&text)) | 1
+            else:
+                word = words_in(table)[place]
+            (<uint64_t *>space.at)[size] = word
+            size += (word != 0) & (word >> 48 >= cursor >> 16)
+        return size
 
     cdef uint64_t _next_table(self, uint64_t cursor) noexcept:
         """The first cursor that belongs to the next table."""
@@ -256,17 +274,45 @@ cdef class ZSetValue(ScoreOrder):
             shift -= table_for(&self.index, cursor << 32).depth
         return (cursor >> shift) + 1 << shift
 
-    cdef int _add_found(self, uint64_t word, uint64_t cursor, list found) except -1:
-        """Add the members that have a word, and a CRC32 from the cursor on."""
-        cdef const char *block = self.blocks[(word & NUMBER_MASK) - 1].at
+    cdef int _offer_word(self, uint64_t word, uint64_t cursor, Findings found) except -1:
+        """Offer the members that have a word, and a CRC32 from the cursor on."""
+        cdef const char *block = (
+            self.blocks[(word & NUMBER_MASK) - 1].at if self.group_count else self.single.at)
+        cdef const char *tags = tags_in(block)
+        cdef const char *at = tags - 1
         cdef Word text
-        cdef int index
-        for index in range(count_in(block)):
-            text = text_in(block, index)
+        while True:
+            at = <const char *>memchr(
+                at + 1, <unsigned char>(word >> NUMBER_BITS), tags + count_in(block) - at - 1)
+            if at == NULL:
+                return 0
+            text = text_in(block, at - tags)
             if (crc32_of(&text) >= cursor
                     and not (word_for(&text, member_hash(&text)) ^ word) >> NUMBER_BITS):
-                found.append(object_of(&text))
-        return 0
+                self._offer(text, score_in(block, at - tags), found)
+
+    cdef int _offer(self, Word member, double score, Findings found) except -1:
+        cdef char text[NUMBER_MAX]
+        if not found.offer(member):
+            return 0
+        # Redis formats scores in its compact encoding in a different way.
+        if self.is_compact or (score == floor(score) and fabs(score) < 1e15):
+            return found.take(Word(&text[0], write_double(text, score)))
+        return found.take(Word(&text[0], snprintf(text, NUMBER_MAX, b"%.17g", score)))
+
+
+cdef int compare_numbers(const void *one, const void *other) noexcept nogil:
+    cdef uint64_t first = (<const uint64_t *>one)[0], second = (<const uint64_t *>other)[0]
+    return (first > second) - (first < second)
+
+
+cdef void put_least_first(uint64_t *words, size_t size) noexcept:
+    cdef size_t index, least = 0
+    cdef uint64_t word = words[0]
+    for index in range(1, size):
+        if words[index] < word:
+            least, word = index, words[index]
+    words[least], words[0] = words[0], word
 
 
 COLLECTIONS[ZSET >> KIND_SHIFT] = ZSetValue

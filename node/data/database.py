@@ -11,13 +11,14 @@ from typing import Any, Final
 from ...slots.hashing import key_slot
 from ..core import Budget, HashValue, Removed, Store
 from ..values.fieldexpiry import FieldExpiry
-from ..values.kinds import type_name
+from ..values.kinds import copy_value, encoding_name, type_name
 from ..values.limits import DEFAULT_LIMITS
 from ..values.memory import SAMPLES, value_size
 from .clock import Clock
 from .compaction import Compaction
 from .effects import Effects
 from .kept import Kept
+from .lazyfree import LazyFree
 
 #: A stored value: bytes, bytearray or one of the collection classes. They deliberately share no
 #: base class, because strings have no wrapper. Commands check the exact type.
@@ -159,6 +160,37 @@ class Database(Store):
         return value_size(value)
 
     # --- keys ------------------------------------------------------------------------------------
+
+    def encoding_name(self, value: Value) -> bytes:
+        """The reply of OBJECT ENCODING."""
+        return encoding_name(value)
+
+    def pass_key(
+        self, old: bytes, target: "Database", new: bytes, how: str, garbage: LazyFree | None
+    ) -> bool:
+        """Rename, move or copy (`how`) an existing key with its expiry time.
+
+        Without a place for `garbage`, nothing is replaced; then it returns False.
+        """
+        replaced = target.for_write(new)
+        if replaced is not None:
+            if garbage is None:
+                return False
+            garbage.free_later(replaced)
+        value, expiry, is_copy = self.stored(old), self.expiry(old), how == "copy"
+        if is_copy:
+            value = copy_value(value)
+        else:
+            self.delete(old)
+        # What stood there goes first, so that the key counts as a new one.
+        target.delete(new)
+        target.set(new, value)
+        if expiry is not None:
+            target.expire_at(new, expiry)
+        if not is_copy:
+            self.changed(old, "g", f"{how}_from".encode(), 0)
+        target.changed(new, "g", f"{how}_to".encode())
+        return True
 
     def memory_of(self, key: bytes, value: Value, samples: int = SAMPLES) -> int:
         """About how many bytes a key and its unpacked value take, judged by `samples` elements."""

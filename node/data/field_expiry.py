@@ -24,22 +24,6 @@ _BUDGET_NS: Final = 2_000_000
 _CHECKED_HASHES: Final = 1000
 
 
-def hash_to_read(db: Database, key: bytes) -> HashValue | None:
-    """The hash under a key without expired fields; None if no fields are left."""
-    value = db.typed(key, HashValue)
-    if value is None or not value.has_expiry:
-        return value
-    next_ms = value.maybe_next_expiry_ms()
-    if next_ms is None or next_ms > db.clock.now_ms:
-        return value
-    if db.may_remove_fields():
-        db.remove_dead_fields(key)
-        return db.for_write(key)
-    value = value.copy()
-    value.take_dead(db.clock.now_ms)
-    return value or None
-
-
 def count_mortal_hashes(db: Database) -> int:
     """The number of hashes with fields that expire. If there are many, some may be gone."""
     _forget_gone(db, list(islice(db.mortal_hashes.at_ms, _CHECKED_HASHES)))

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 from attrs import frozen
 
-from ..config import Config
 from ..core import HashValue, ListValue, SetValue, StreamValue, ZSetValue
 from .numbers import parse_integer
 from .streamids import LARGEST_ID
@@ -35,8 +34,8 @@ class Kind:
 
     #: The reply of TYPE.
     type_name: bytes
-    #: The reply of OBJECT ENCODING, given a value and the configuration.
-    encoding: Callable[[Any, Config], bytes]
+    #: The reply of OBJECT ENCODING.
+    encoding: Callable[[Any], bytes]
     #: Returns an equal value that shares no mutable state with the original.
     copy: Callable[[Any], Any]
     #: The number of elements to free; 1 for strings.
@@ -56,9 +55,9 @@ def type_name(value: object) -> bytes:
     return _KINDS[type(value)].type_name
 
 
-def encoding_name(value: object, config: Config) -> bytes:
+def encoding_name(value: object) -> bytes:
     """The encoding that Redis would use for the value."""
-    return _KINDS[type(value)].encoding(value, config)
+    return _KINDS[type(value)].encoding(value)
 
 
 def copy_value(value: object) -> Any:
@@ -79,14 +78,14 @@ def is_shared_integer(value: object) -> bool:
     return number is not None and 0 <= number < _SHARED_INTEGERS
 
 
-def _string_encoding(value: bytes, config: Config) -> bytes:
+def _string_encoding(value: bytes) -> bytes:
     size = len(value)
     if size <= _INTEGER_MAX_BYTES and parse_integer(value) is not None:
         return b"int"
     return b"embstr" if size <= EMBEDDED_MAX_BYTES else b"raw"
 
 
-def _edited_encoding(value: bytearray, config: Config) -> bytes:
+def _edited_encoding(value: bytearray) -> bytes:
     return b"raw"
 
 
@@ -98,7 +97,7 @@ def _one(value: object) -> int:
     return 1
 
 
-def _own_encoding(value: Any, config: Config) -> bytes:
+def _own_encoding(value: Any) -> bytes:
     name: bytes = value.encoding
     return name
 

@@ -61,7 +61,7 @@ class Value:
         cls.module_id = number << _VERSION_BITS | version
         _TYPES[name] = cls
         shown, encoding = map(str.encode, shown_as or (name, "raw"))
-        register(cls, Kind(shown, lambda value, config: encoding, _copy, _one))
+        register(cls, Kind(shown, lambda value: encoding, _copy, _one))
 
     @classmethod
     def type_name(cls) -> str:

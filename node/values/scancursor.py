@@ -199,6 +199,10 @@ class Indexed:
             chosen[pick(rng)] = None
         return list(chosen)
 
+    def in_order(self) -> list[bytes]:
+        """All members of a compact collection, in the order that Redis has."""
+        return list(self)
+
     def scan(self, cursor: int, count: int) -> tuple[int, list[bytes]]:
         """One step of HSCAN, SSCAN or ZSCAN: the next cursor (0: done), and some members.
 

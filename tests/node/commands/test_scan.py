@@ -1,10 +1,12 @@
 """KEYS, RANDOMKEY and SCAN: what they return, and the promise that a scan gives."""
 
+from itertools import product
 from random import Random
 
 import pytest
 
 from clustrio.node.data.database import Database
+from clustrio.node.values.glob import glob_match
 from clustrio.node.values.scanning import SLOT_KEYS_MAX, maybe_only_slot
 from clustrio.slots.hashing import key_slot
 
@@ -269,3 +271,15 @@ class Scan:
             return False
         assert self.steady <= self.found
         return True
+
+
+def test_patterns_with_stars_mean_the_same_in_all_scans(node: MemoryNode) -> None:
+    names = [bytes(each) for size in range(5) for each in product(b"ab", repeat=size)]
+    for name in names:
+        node.call("SET", name, "")
+    node.call("SADD", "{}", *names)
+    for pattern in (bytes(each) for size in range(6) for each in product(b"ab*", repeat=size)):
+        wanted = {name for name in names if pattern == b"*" or glob_match(pattern, name)}
+        assert {*node.call("SSCAN", "{}", 0, "MATCH", pattern)[1]} == wanted, pattern
+        keys = node.call("SCAN", 0, "MATCH", pattern, "COUNT", 100, "TYPE", "string")[1]
+        assert {*keys} == wanted, pattern

@@ -1,0 +1,83 @@
+"""Patterns, and the part of a collection that a step of a scan has found."""
+
+from ..values.scanning import read_pattern
+
+cdef extern from "<string.h>":
+    void *memmem(const void *text, size_t size, const void *part, size_t part_size)
+
+cdef enum:
+    # Longer patterns may have more stars than Redis allows.
+    SIMPLE_PATTERN_MAX = 256
+
+
+cdef bint fits_stars(Word pattern, Word text) noexcept:
+    """Whether a text matches a pattern in which only stars are special; see `values.glob`."""
+    cdef const char *part = pattern.at
+    cdef const char *last = pattern.at + pattern.size
+    cdef const char *star = <const char *>memchr(part, c"*", pattern.size)
+    cdef const char *at = text.at
+    cdef const char *end = text.at + text.size
+    if star == NULL:
+        return is_same(pattern, text)
+    if not text.size:
+        return pattern.size == 1
+    if end - at < star - part or memcmp(at, part, star - part):
+        return False
+    while True:
+        at, part = at + (star - part), star + 1
+        star = <const char *>memchr(part, c"*", last - part)
+        if star == NULL:
+            return end - at >= last - part and not memcmp(end - (last - part), part, last - part)
+        at = <const char *>memmem(at, end - at, part, star - part)
+        if at == NULL:
+            return False
+
+
+@cython.final
+cdef class Findings:
+    """The texts that match a pattern, encoded."""
+
+    # Its text if that has only stars, or else a function, or neither.
+    cdef Word pattern
+    cdef object matches
+    # Whether members come without their values.
+    cdef bint is_brief
+    # How many members were offered, and the number of texts.
+    cdef uint64_t seen, count
+    cdef Buffer texts
+
+    def __dealloc__(self):
+        free(self.texts.at)
+
+    cdef int use(self, Word pattern) except -1:
+        """Take only what matches a pattern, which must outlive this object."""
+        if pattern.size > SIMPLE_PATTERN_MAX or any_special(pattern):
+            self.matches = read_pattern(object_of(&pattern))[0]
+        else:
+            self.pattern = pattern
+        return 0
+
+    cdef inline bint wants(self, Word text) except -1:
+        if self.pattern.at != NULL:
+            return fits_stars(self.pattern, text)
+        return self.matches is None or self.matches(object_of(&text))
+
+    cdef bint offer(self, Word member) except -1:
+        """Take a member if it matches; returns whether its value is to follow."""
+        self.seen += 1
+        if not self.wants(member):
+            return False
+        self.take(member)
+        return not self.is_brief
+
+    cdef inline int take(self, Word text) except -1:
+        self.count += 1
+        return add_bulk(&self.texts, text.at, text.size)
+
+
+cdef bint any_special(Word pattern) noexcept:
+    cdef char each
+    for each in pattern.at[:pattern.size]:
+        if each in (c"?", c"[", c"\\"):
+            return True
+    return False
