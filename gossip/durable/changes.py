@@ -13,9 +13,9 @@ from typing import Final, TypeAlias
 from attrs import frozen
 
 from ..messages import NodeId
-from .leading import agreed, copy_of, is_ahead, is_behind, is_settled, step_down
+from .leading import agreed, copy_of, is_ahead, is_behind, is_settled, keeps_up, step_down
 from .records import Record, Version, Witness
-from .state import NEVER, Copy, Reign, Role
+from .state import Copy, Reign, Role
 from .turn import Led, Turn
 
 
@@ -151,10 +151,10 @@ def _unless_stuck(turn: Turn, **changes: object) -> str | None:
     turn.add_record(**changes)
     assert isinstance(turn.append, Record)
 
-    def offset_of(copy: Copy) -> int:
-        return copy.offset if copy.bound_until > turn.now else NEVER
+    def answers(copy: Copy) -> int:
+        return copy.bound_until > turn.now and keeps_up(turn, copy)
 
-    if agreed(turn, turn.append, turn.state.end, offset_of) >= turn.reign.committed:
+    if agreed(turn, turn.append, True, answers) > 0:
         return None
     turn.append = None
     return "too few of the remaining members answer"

@@ -4,11 +4,13 @@ Times are monotonic milliseconds. Everything in `Stored` is on disk before it sh
 """
 
 import enum
+from collections.abc import Mapping
 from typing import Final
 
 from attrs import Factory, define, frozen
 
 from ..messages import NodeId
+from ..records import record
 from .records import History, Position, Record, Version
 
 #: Longer ago than any clock can tell.
@@ -78,6 +80,20 @@ class Reign:
     told: tuple[NodeId | None, Version] | None = None
     notice: int = 0
     is_noted: bool = False
+
+
+@record
+class Permit:
+    """What the caller may do by itself, until it tells the member anything but what it has done.
+
+    A primary: send the replies to what is in its own file and acknowledged by all partners. Any
+    other member: acknowledge what is in its file.
+    """
+
+    term: int
+    lease_ends: int
+    #: What each partner has acknowledged so far.
+    partners: Mapping[NodeId, int]
 
 
 @define(eq=False)

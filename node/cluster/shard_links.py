@@ -182,14 +182,13 @@ class ShardLinks:
             ("durable_members", 0 if record is None else len(record.members)),
             ("durable_witness", int(record is not None and record.witness is not None)),
             ("durable_incomplete", int(state.is_incomplete)),
+            ("durable_lane_bytes", self._replication.figures.lane_bytes),
         ]
         if reign is None or record is None:
             return fields
-        copies = (reign.copies.get(each) for each in record.members)
-        has_all = [copy is not None and copy.offset >= reign.committed for copy in copies]
         return [
             *fields,
-            ("durable_copies", 1 + sum(has_all)),
+            ("durable_copies", member.count_current(now)),
             ("durable_committed_offset", reign.committed),
             ("durable_held_replies", shard.held_count),
             ("durable_lease_ms", max(0, min(reign.lease_ends, now + state.timeout_ms) - now)),

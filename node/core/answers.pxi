@@ -52,6 +52,7 @@ cdef class Answers(Requests):
     cdef bint is_running
     #: Set while replies are held.
     cdef public HeldReplies held
+    cdef Lane lane
     # With `io-threads`; else None.
     cdef Threads threads
     #: What `read` and `send` have done, for the statistics.
@@ -154,6 +155,12 @@ cdef class Answers(Requests):
 
     cdef int _prepare(self, Plane plane, list clients, list unsent) except -1:
         """Do what has to be done before replies are sent, and add what else clients get."""
+        if self.lane.is_enough():
+            if self.needs_guard:
+                # The clients of a replica may see older data.
+                self.held.end_at(self.lane.end if self.lane.source is None else 0, 0)
+            return self._push(plane.awake) if clients else 0
+        self.lane.close()
         if self.held is not None and clients:
             self._feed_members(plane.awake, unsent)
         # What was held is in the file already.
@@ -164,6 +171,18 @@ cdef class Answers(Requests):
         if clients:
             self._push(plane.awake)
         return 0
+
+    cdef bint _take_ack(self, Client client) except -1:
+        """Pass on a request of three words from a member if it is `ACK term offset`."""
+        cdef int64_t term = 0, offset = 0
+        if not (is_word(&self.words[0], b"ACK")
+                and parse_int(self.words[1].at, self.words[1].size, &term)
+                and parse_int(self.words[2].at, self.words[2].size, &offset)):
+            return False
+        if not self.lane.take_ack(self.held, client, term, offset):
+            self.lane.close()
+            client.on_ack(term, offset)
+        return True
 
     cdef int _feed_members(self, list awake, list unsent) except -1:
         """Send the stream to the other members, which write their files while this node does."""

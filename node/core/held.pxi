@@ -11,8 +11,7 @@ cdef enum:
     HASH_ENTRIES_BITS = 16
 
 cdef int64_t ALL_WRITES = _ALL_WRITES
-# Whoever chooses keys that end up in one entry gains nothing.
-cdef uint64_t OPEN_SECRET[2]
+cdef uint64_t MIXER = 0x9E3779B97F4A7C15u
 
 
 cdef class WritingPass:
@@ -112,10 +111,24 @@ cdef class HeldReplies:
         client.awaited = max(client.awaited, shown)
         return 0
 
+    cdef inline int64_t *entry_for(self, Word *key) noexcept:
+        """A simple hash will do: whoever chooses keys that end up in one entry gains nothing."""
+        cdef uint64_t hash = 0, word = 0
+        cdef size_t place = 0
+        while place + 8 < key.size:
+            memcpy(&word, key.at + place, 8)
+            hash, place = rotated((hash ^ word) * MIXER, 29), place + 8
+        if key.size >= 8:
+            memcpy(&word, key.at + key.size - 8, 8)
+        else:
+            for place in range(key.size):
+                word = word << 8 | <uint8_t>key.at[place]
+        hash = (hash ^ word) * MIXER
+        return &self.keys[(hash ^ hash >> 32) * MIXER >> (64 - HASH_ENTRIES_BITS)]
+
     cdef inline int64_t note_key(self, Word *key, bint is_written) noexcept:
         """The pass with the last write to a key, which may be the current one."""
-        cdef int64_t *entry = &self.keys[
-            long_hash_of(key.at, key.size, OPEN_SECRET) >> (64 - HASH_ENTRIES_BITS)]
+        cdef int64_t *entry = self.entry_for(key)
         if is_written:
             entry[0] = self.newest + 1
         return entry[0]
@@ -124,9 +137,11 @@ cdef class HeldReplies:
 
     def end_pass(self):
         """Ask the guard what the replies that are kept next have to wait for."""
-        cdef int64_t end, least
-        cdef WritingPass waiting
         end, least = self.guard.end_pass()
+        self.end_at(end, least)
+
+    cdef int end_at(self, int64_t end, int64_t least) except -1:
+        cdef WritingPass waiting
         if end > self.end:
             self.end = end
             self.newest += 1
@@ -139,6 +154,7 @@ cdef class HeldReplies:
         else:
             self.all_keys = min(self.all_keys, self.newest)
         self.least = self.newest if least > self.safe else 0
+        return 0
 
     cdef inline int64_t awaited_by(self, Client client) noexcept:
         """The pass that the next reply for a client waits for."""

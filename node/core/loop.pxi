@@ -53,7 +53,7 @@ cdef class Loop(Answers):
     cdef readonly size_t rest
 
     def __init__(self, Moment clock, Signals effects, Budget budget, owner):
-        self.call = Call.__new__(Call)
+        self.call, self.lane = Call.__new__(Call), Lane()
         self.clock, self.effects, self.budget, self.owner = clock, effects, budget, owner
         self.commands, self.writers, self.answered, self.samples = [], [], [], []
         self.left, self.unfinished, self.unsent = [], [], []
@@ -73,6 +73,8 @@ cdef class Loop(Answers):
             if size <= 1:
                 break
             keys[count] = self.words[3 if size > 3 and is_like_eval(self.words[0]) else 1]
+            if self.held is not None:
+                prefetch(self.held.entry_for(&keys[count]))
             count += 1
         if count > 1:
             store.approach(keys, count, 1)
@@ -170,11 +172,7 @@ cdef class Loop(Answers):
     cdef bint _pass_gate(self, Client client, Name *found, int count) except -1:
         """Queue a request of a transaction, run EXEC, or let Python check the request."""
         cdef Executable command
-        cdef int64_t term = 0, offset = 0
-        if (client.on_ack is not None and count == 3 and is_word(&self.words[0], b"ACK")
-                and parse_int(self.words[1].at, self.words[1].size, &term)
-                and parse_int(self.words[2].at, self.words[2].size, &offset)):
-            client.on_ack(term, offset)
+        if client.on_ack is not None and count == 3 and self._take_ack(client):
             return self._reply(client, b"")
         if client.only_queues and found != NULL:
             command = <Executable>found.command
@@ -278,6 +276,7 @@ cdef class Loop(Answers):
     cdef int _hand_on(self) except -1:
         """Pass the changes on: before Python adds any, and before replies are sent."""
         cdef bytes data
+        self.lane.close()
         if self.changes.size or self.has_touched:
             data = PyBytes_FromStringAndSize(self.changes.at, self.changes.size)
             self.changes.size, self.has_touched = 0, False
@@ -349,8 +348,10 @@ cdef class Loop(Answers):
 
     def replay(self, Client client, bytes data not None, size_t start):
         """Run writes that another node has checked; returns where one begins that needs Python."""
-        return start + replay_writes(self, client, PyBytes_AS_STRING(data) + start,
-                                     PyBytes_GET_SIZE(data) - start)
+        start += replay_writes(self, client, PyBytes_AS_STRING(data) + start,
+                               PyBytes_GET_SIZE(data) - start)
+        self._hand_on()
+        return start
 
     # --- scripts and transactions -----------------------------------------------------------------
 
@@ -379,33 +380,10 @@ cdef class Loop(Answers):
 
     def serve(self, Plane plane not None, list clients not None, int64_t ends_ns, double wait_s):
         """Serve clients in passes until one needs Python, or until the time is over."""
-        cdef int64_t now = now_ns(), wait_ns = <int64_t>(wait_s * 1e9)
-        cdef int count
-        while True:
-            count = self._wait(plane, max(0, min(wait_ns, ends_ns - now)))
-            if not count:
-                return None
-            self._look_at_clock()
-            self.has_called = False
-            if self._is_shared(count) and clients and not self._is_away():
-                serve_in_turns(self, plane, clients, count, ends_ns)
-            else:
-                # Without clients, Python serves all.
-                self._read(count, [] if self._is_away() else clients)
-            if not self.left and not self.unfinished and (
-                    self.answered or plane.awake
-                    or (self.held is not None and self.held._is_due())):
-                self._prepare(plane, clients, self.unsent)
-                if self._is_shared(<int>len(self.answered)):
-                    self.threads.send(self)
-                else:
-                    self._send(self.unsent)
-            now = now_ns()
-            if (self.left or self.unfinished or self.unsent or plane.awake or plane.hurried
-                    or now >= ends_ns or (self.held is not None and self.held._is_due())
-                    or (plane.is_idle and self.has_called)):
-                return self._taken()
-            self.passes += 1
+        try:
+            return self._taken() if serve_passes(self, plane, clients, ends_ns, wait_s) else None
+        finally:
+            self.lane.pause()
 
     cdef inline void _look_at_clock(self) noexcept:
         self.clock.now_ms = now_ns(CLOCK_REALTIME) // 1000000
@@ -434,23 +412,8 @@ cdef class Loop(Answers):
         """Read and run the requests of ready clients. The replies wait for `send`."""
         if self.is_running:
             return events, [], []
-        self._read(self._take(events), clients)
+        read_ready(self, None, self._take(events), clients)
         return self._taken()
-
-    cdef int _read(self, int count, list clients) except -1:
-        cdef Client client
-        cdef int index
-        self.is_running = True
-        try:
-            for index in range(count):
-                client = self._client_of(index, clients)
-                if (client is None or len(self.answered) == ANSWERS_MAX
-                        or not self._read_one(client)):
-                    self.left.append((self.events[index].data.fd, self.events[index].events))
-            self._hand_on()
-        finally:
-            self.is_running = False
-        return 0
 
     cdef bint _read_one(self, Client client) except -1:
         """Returns False if there is nothing to read, or the connection has ended."""
@@ -466,7 +429,7 @@ cdef class Loop(Answers):
         self.reads += 1
         self.input_bytes += size
         self.unsampled -= 1
-        if self.unsampled < 0:
+        if self.unsampled < 0 and client.on_ack is None:
             self.unsampled = SAMPLED_READS - 1
             self.samples.append(PyBytes_FromStringAndSize(data, min(size, SAMPLE_BYTES)))
         client.last_request_ms = self.clock.now_ms
@@ -474,6 +437,7 @@ cdef class Loop(Answers):
             done = self._run(client, data, size)
         else:
             done = size
+            self.lane.close()
             if client.shortcut is None or not read_key(self, client, data, size):
                 self._reply(client, client.translate(
                     client, PyBytes_FromStringAndSize(data, size)))

@@ -100,9 +100,9 @@ cdef class Executable:
 
 
 cdef class Plane:
-    cdef public object before_sending, poll
+    cdef public object before_sending, poll, keeper
     cdef public list awake
-    cdef public int epoll, hurried
+    cdef public int epoll, hurried, source
     cdef public bint is_idle
 
 

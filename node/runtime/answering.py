@@ -5,6 +5,7 @@ more than everything else in a pass.
 """
 
 import sys
+from typing import Any
 
 from ..core import OWED_MAX, HeldReplies, Plane
 from ..core.plain_held import Guard
@@ -35,6 +36,9 @@ class Answering(Plane):
         #: Called before the replies of a pass are sent, because they may require that writes are on
         #: disk.
         self.before_sending = None
+        self.keeper, self.source = None, -1
+        #: What reads that socket.
+        self.reader: Any = None
         #: The replies of the current pass, besides those in the core.
         self._replies: list[tuple[Session, bytes]] = []
         #: Whether a pass is running.

@@ -12,6 +12,26 @@ from typing import Final, NoReturn
 _MODE: Final = 0o644
 
 
+class FatalDiskError(Exception):
+    """With `appendfsync always`, a node that cannot write must exit; the text is for the log."""
+
+
+def unsynced(error: str | None) -> FatalDiskError:
+    """The end of a node that cannot sync."""
+    return FatalDiskError(
+        "Can't persist AOF for fsync error when the AOF fsync policy is 'always': "
+        f"{error}. Exiting..."
+    )
+
+
+def size_of(path: str) -> int:
+    """The size of a file; 0 if there is none."""
+    try:
+        return os.stat(path).st_size
+    except FileNotFoundError:
+        return 0
+
+
 def temporary_path(path: str, pid: int | str) -> str:
     """The path for the new contents of a file, before they replace the old ones."""
     return f"{path}.tmp-{pid}"
@@ -87,6 +107,21 @@ class Disk:
         """Delete a file after a failure, if it exists."""
         with contextlib.suppress(OSError):
             self.unlink(path)
+
+    def remove(self, path: str, close: Callable[[int], None]) -> None:
+        """Delete a large file. Its blocks are freed by `close`, which gets its last descriptor."""
+        try:
+            descriptor = os.open(path, os.O_RDONLY)
+        except OSError:
+            # No permission to read it, or too many open files: deleting it just takes longer then.
+            self.unlink(path)
+            return
+        try:
+            self.unlink(path)
+        except OSError:
+            os.close(descriptor)
+            raise
+        close(descriptor)
 
     def replace(
         self,

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from time import monotonic
 from typing import Final
 
+from ..core.plain_held import Lane
 from ..dispatch.debug_switches import DebugSwitches
 from ..dispatch.records import Records
 from ..formats.manifest import Manifest, decode_manifest_untrusted
@@ -20,7 +21,7 @@ from ..persistence.feed import LogFeed
 from ..persistence.positions import Position
 from ..persistence.postponing import Postponement
 from ..persistence.status import LogState
-from .disk import Disk
+from .disk import Disk, FatalDiskError, size_of, unsynced
 from .snapshots import snapshot_pieces, write_file
 
 _SYNC_EVERY_S: Final = 1.0
@@ -29,18 +30,6 @@ _NOTABLE_NS: Final = 1_000_000
 #: The same error is logged at most this often.
 _COMPLAINT_EVERY_S: Final = 30.0
 _APPEND: Final = os.O_WRONLY | os.O_CREAT | os.O_APPEND
-
-
-class FatalDiskError(Exception):
-    """With `appendfsync always`, a node that cannot write must exit; the text is for the log."""
-
-
-def unsynced(error: str | None) -> FatalDiskError:
-    """The end of a node that cannot sync."""
-    return FatalDiskError(
-        "Can't persist AOF for fsync error when the AOF fsync policy is 'always': "
-        f"{error}. Exiting..."
-    )
 
 
 class LogFiles:
@@ -210,7 +199,7 @@ class LogFiles:
     def _measure(self) -> None:
         """The total size of all files in the manifest."""
         files = self.manifest.files()
-        self._state.log_bytes = sum(_size(self.path(each.name)) for each in files)
+        self._state.log_bytes = sum(size_of(self.path(each.name)) for each in files)
 
     def begin_increment(self) -> None:
         """At the start of a rewrite: write further commands to a new file. Raises OSError."""
@@ -307,24 +296,10 @@ class LogFiles:
         try:
             for old in manifest.history:
                 if os.path.exists(self.path(old.name)):
-                    self._remove(self.path(old.name))
+                    self.disk.remove(self.path(old.name), self.close_removed)
             self.save_manifest(cleaned, has_new_files=False)
         except OSError as failure:
             log.warning(f"Cannot remove old AOF files: {failure.strerror}")
-
-    def _remove(self, path: str) -> None:
-        try:
-            descriptor = os.open(path, os.O_RDONLY)
-        except OSError:
-            # No permission to read it, or too many open files: deleting it just takes longer then.
-            self.disk.unlink(path)
-            return
-        try:
-            self.disk.unlink(path)
-        except OSError:
-            os.close(descriptor)
-            raise
-        self.close_removed(descriptor)
 
     # --- writing --------------------------------------------------------------------------------
 
@@ -371,11 +346,8 @@ class LogFiles:
             self._complain(f"Error writing to the AOF file: {error}")
         else:
             error = ""
-        elapsed_ns = timer() - started_ns
-        if elapsed_ns >= _NOTABLE_NS:
-            self._machine.parts[Records].latency.note("aof-write", elapsed_ns // 1_000_000)
-            if self.is_syncing and policy == "everysec":
-                self._postponement.on_write(elapsed_ns // 1_000_000, monotonic())
+        if (elapsed_ns := timer() - started_ns) >= _NOTABLE_NS:
+            self._on_slow_write(elapsed_ns // 1_000_000)
         if written != len(data):
             self._on_short_write(descriptor, data, written, error, policy)
             return False
@@ -390,6 +362,39 @@ class LogFiles:
             state.log_write_error = None
             state.recheck()
         return True
+
+    def _on_slow_write(self, elapsed_ms: int) -> None:
+        self._machine.parts[Records].latency.note("aof-write", elapsed_ms)
+        if self.is_syncing and self._state.sync_policy == "everysec":
+            self._postponement.on_write(elapsed_ms, monotonic())
+
+    def settled_position(self) -> Position | None:
+        """Where the file ends, if a lane may continue it with plain writes."""
+        position, feed, state = self.written_position, self.feed, self._state
+        is_usual = (
+            position is not None
+            and position.database == feed.database
+            and state.log_state is LogState.ON
+            and state.sync_policy != "always"
+            and type(self.disk) is Disk
+            and not (self._waiting or feed.has_timestamps or self._switches.log_write_delay_us)
+        )
+        is_postponed = self.is_syncing and self._postponement.is_cautious(monotonic())
+        return position if is_usual and feed.is_empty and not is_postponed else None
+
+    def add_written(self, lane: Lane, start: Position) -> None:
+        """A lane has continued the file."""
+        feed = self.feed
+        feed.taken_bytes += lane.file_bytes + len(lane.unwritten)
+        feed.position_taken = start._replace(offset=lane.end)
+        self._increment_bytes += lane.file_bytes
+        self._state.log_bytes += lane.file_bytes
+        self._waiting, self._is_synced = lane.unwritten, False
+        self.written_position = start._replace(offset=lane.written)
+        if not lane.unwritten:
+            self.written_mark = (feed.taken_bytes, lane.end)
+        if lane.longest_ns >= _NOTABLE_NS:
+            self._on_slow_write(lane.longest_ns // 1_000_000)
 
     def _on_short_write(
         self, descriptor: int, data: bytes, written: int, error: str, policy: str
@@ -490,10 +495,3 @@ class LogFiles:
             self.descriptor = None
         self._waiting = b""
         self.feed.take()
-
-
-def _size(path: str) -> int:
-    try:
-        return os.stat(path).st_size
-    except FileNotFoundError:
-        return 0

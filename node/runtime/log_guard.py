@@ -14,7 +14,8 @@ from ..dispatch.records import Records
 from ..machine import Machine
 from ..persistence.positions import Position
 from ..persistence.status import LogState
-from .log_files import FatalDiskError, LogFiles
+from .disk import FatalDiskError
+from .log_files import LogFiles
 from .syncing import Attendant, SyncThread
 
 #: How often the file of an ordinary node says how much of the replication stream it has.

@@ -87,6 +87,11 @@ class _Wire:
         except OSError:
             return  # The next one to read or to wait will see it.
 
+    @property
+    def is_free(self) -> bool:
+        """Whether nothing waits to be sent."""
+        return not (self._unsent or self._sending.locked())
+
     def be_patient_for(self, timeout_s: float) -> None:
         """Apply a new value of `repl-timeout`, also to the current wait."""
         self._timeout_s = timeout_s
@@ -335,7 +340,8 @@ class ReplicaLink:
                     self._plane,
                     wire.descriptor,
                     applier,
-                    lambda: wire.send_now(self._acknowledgement()),
+                    wire,
+                    self._acknowledgement,
                 ).run()
         except BaseExceptionGroup as group:
             raise _first(group) from None

@@ -35,6 +35,7 @@ from .facts import SystemProcess
 from .full_sync import FullSync
 from .garbage import collect_young_garbage
 from .key_transfer import KeyCarrier
+from .lane import LaneKeeper
 from .listeners import (
     CannotListenError,
     is_loopback,
@@ -191,6 +192,7 @@ class Server:
             ) from None
         self.bus.cluster = cluster
         cluster.shard.connect(self.plane, self.persistence)
+        self.plane.keeper = LaneKeeper(self.plane, self.persistence, cluster.shard)
         self.bus.tls_contexts = self.tls.maybe_bus_contexts
         if self.config.cluster_forward:
             self._forward(cluster)

@@ -1,0 +1,177 @@
+"""The lane of the compiled core keeps the promise of durable shards, whatever interrupts it."""
+
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, suppress
+from functools import partial
+from random import Random
+from threading import Event
+
+import pytest
+
+from clustrio import LocalCluster
+from clustrio.node.core import IS_COMPILED
+from clustrio.tools.local.node import Node
+from clustrio.tools.wire import Argument, Caller, CallError, Reply, encode
+
+from ..support.waiting import wait_for
+from .test_durable import DURABLE, primary_of, shard_of, wait_for_copies
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not IS_COMPILED or sys.platform != "linux", reason="there is no lane"),
+]
+
+
+@pytest.fixture
+def cluster() -> Iterator[LocalCluster]:
+    """One shard of three nodes, which no timeout disturbs."""
+    options = {**DURABLE, "enable-debug-command": "yes"}
+    with LocalCluster(1, 2, mode="processes", options=options, node_timeout_ms=4000) as cluster:
+        wait_for_copies(cluster, 3)
+        yield cluster
+
+
+def lane_bytes(node: Node) -> int:
+    return int(shard_of(node)["durable_lane_bytes"])
+
+
+def warm_up(caller: Caller, *nodes: Node) -> int:
+    """Increment `n` until the lane of each node has been used again; returns its value."""
+    before = [*map(lane_bytes, nodes)]
+    counts: list[Reply] = []
+
+    def is_used() -> bool:
+        counts.extend(caller.call("INCR", "n") for _ in range(50))
+        return all(lane_bytes(node) > old for node, old in zip(nodes, before, strict=True))
+
+    wait_for(is_used)
+    assert isinstance(counts[-1], int)
+    return counts[-1]
+
+
+def wait_until_equal(cluster: LocalCluster) -> str:
+    """Return the digest of the data when all nodes have the same."""
+    wait_for(lambda: len({str(node.call("DEBUG", "DIGEST")) for node in cluster.nodes}) == 1)
+    return str(cluster.nodes[0].call("DEBUG", "DIGEST"))
+
+
+def restart_all(cluster: LocalCluster) -> Node:
+    """Kill all nodes, start them again from their files, and return the new primary."""
+    for node in cluster.nodes:
+        node.kill()
+    for node in cluster.nodes:
+        node.restart()
+    wait_for(lambda: any(shard_of(node).get("durable_copies") == "3" for node in cluster.nodes))
+    return primary_of(cluster)
+
+
+def _requests(random: Random) -> list[list[Argument]]:
+    """Mostly what the lane takes, in pieces of any size; sometimes what closes it."""
+    key = f"{{t}}{random.randrange(50)}"
+    usual: list[list[Argument]] = [
+        ["SET", key, random.randbytes(random.choice((1, 100, 5000, 40_000))), "EX", 1000],
+        ["RPUSH", "{t}list", random.random()],
+        ["SADD", "{t}set", random.randrange(30)],
+        ["SPOP", "{t}set"],
+        ["DEL", key],
+        ["GET", key],
+    ]
+    rare: list[list[list[Argument]]] = [
+        [["MULTI"], ["RPUSH", "{t}list", "queued"], ["DEL", key], ["EXEC"]],
+        [["EVAL", "return redis.call('RPUSH', KEYS[1], 'script')", 1, "{t}list"]],
+        [["SETRANGE", "{t}large", 0, random.randbytes(200_000)]],
+        [["SET", "{t}short", 1, "PX", 1], ["GET", "{t}short"], ["DEL", "{t}short"]],
+        [["WAIT", 2, 0]],
+    ]
+    if random.random() < 0.03:
+        return random.choice(rare)
+    return random.choices(usual, k=random.choice((1, 1, 30)))
+
+
+def test_all_copies_and_files_get_the_same_in_the_same_order(cluster: LocalCluster) -> None:
+    primary, random = primary_of(cluster), Random(1)
+    with closing(primary.connect()) as caller:
+        warm_up(caller, *cluster.nodes)
+        for step in range(1500):
+            requests = _requests(random)
+            caller.send(*requests)
+            for _ in requests:
+                caller.read()
+            if step == 700:
+                for node in cluster.nodes:
+                    node.call("BGREWRITEAOF")
+    digest = wait_until_equal(cluster)
+    restart_all(cluster)
+    assert wait_until_equal(cluster) == digest
+
+
+def test_writes_go_on_whichever_replica_stalls(cluster: LocalCluster) -> None:
+    primary, *replicas = cluster.nodes
+    with closing(primary.connect()) as caller:
+        for stalled, other in (replicas, replicas[::-1], replicas):
+            warm_up(caller, primary)
+            stalled.pause()
+            count = warm_up(caller, primary, other)
+            # It is the only other one that can have acknowledged this.
+            with closing(other.connect()) as reader:
+                reader.call("READONLY")
+                assert reader.call("GET", "n") == b"%d" % count
+            stalled.resume()
+    wait_until_equal(cluster)
+
+
+def test_no_reply_leaves_before_a_partner_has_the_write(cluster: LocalCluster) -> None:
+    primary, *replicas = cluster.nodes
+    with closing(primary.connect()) as caller:
+        count = warm_up(caller, primary)
+        for node in replicas:
+            node.pause()
+        before = lane_bytes(primary)
+        # The first ones open the lane, unless the machine is slow.
+        while lane_bytes(primary) == before:
+            for _ in range(5):
+                caller.send(["INCR", "n"])
+                primary.call("PING")
+                count += 1
+        shard = shard_of(primary)
+        waiting = int(primary.info("replication")["master_repl_offset"])
+        waiting -= int(shard["durable_committed_offset"])
+        assert waiting >= 5 * len(encode(["INCR", "n"]))
+        assert int(shard["durable_held_replies"]) >= 5
+        replicas[1].resume()
+        while caller.read() != count:
+            pass
+
+
+@pytest.mark.parametrize("index", [0, 1, 2])
+def test_a_full_disk_loses_nothing(cluster: LocalCluster, index: int) -> None:
+    primary, full = cluster.nodes[0], cluster.nodes[index]
+    is_over = Event()
+
+    def has_handled(count: int) -> bool:
+        return lane_bytes(primary) > count
+
+    def write() -> None:
+        with closing(primary.connect()) as caller:
+            while not is_over.is_set():
+                with suppress(CallError):  # MISCONF
+                    caller.call("INCR", "n")
+
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(write)
+        try:
+            # Now and then, the first write that fails is not one of the lane.
+            for _ in range(3):
+                wait_for(partial(has_handled, lane_bytes(primary) + 5000))
+                cluster.fill_disk(full)
+                wait_for(lambda: full.info("persistence")["aof_last_write_status"] == "err")
+                cluster.free_disk(full)
+                wait_for(lambda: full.info("persistence")["aof_last_write_status"] == "ok")
+        finally:
+            is_over.set()
+        writer.result()
+    count, digest = primary.call("GET", "n"), wait_until_equal(cluster)
+    assert restart_all(cluster).call("GET", "n") == count
+    assert wait_until_equal(cluster) == digest
