@@ -14,7 +14,7 @@ A node loads a file with the directive `extension shop.py`. The page "Your first
 documentation begins here; `node/extensions/README.md` has all the details.
 """
 
-from ..node.core import HashValue, add_bits, count_words, has_bits, hash32, hash64
+from ..node.core import HashValue, add_bits, has_bits, hash32, hash64
 from ..node.core import float_of as parse_float
 from ..node.errors import wrong_arity
 from ..node.extensions.execution import Call, Error, Key, PartialError
@@ -70,7 +70,6 @@ __all__ = [
     "check_memory",
     "command",
     "compile_glob",
-    "count_words",
     "delete_keys",
     "expired_of",
     "forget",

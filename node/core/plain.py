@@ -14,7 +14,7 @@ from .plain_lists import ListValue, add_listpack, list_nodes
 from .plain_members import join_members
 from .plain_registers import count_registers, unite_registers
 from .plain_sets import SetValue, difference, intersection, union
-from .plain_sketches import add_bits, count_words, has_bits, hash32, hash64
+from .plain_sketches import add_bits, has_bits, hash32, hash64
 from .plain_snapshot import checksum, decode_listpack, decode_texts, encode_elements, join_texts
 from .plain_store import Removed, Store
 from .plain_stream_groups import Consumer, ConsumerGroup
@@ -49,7 +49,6 @@ __all__ = [
     "add_listpack",
     "checksum",
     "count_registers",
-    "count_words",
     "decode_listpack",
     "decode_texts",
     "difference",

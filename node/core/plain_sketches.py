@@ -1,4 +1,4 @@
-"""The inner loops of extensions: hashes and fields of bits for sketches, and words for search."""
+"""The inner loops of extensions: hashes and fields of bits for sketches."""
 
 from collections.abc import Iterator
 from typing import Final
@@ -63,24 +63,3 @@ def add_bits(field: bytearray, size: int, count: int, item: bytes) -> bool:
             field[place] |= bit
             is_new = True
     return is_new
-
-
-def count_words(
-    counts: dict[str, dict[int, int]], number: int, words: list[str], new: list[str]
-) -> list[str]:
-    """Count the words of a document, by word and by its number; returns the different ones.
-
-    Those that `counts` did not have are added to `new`.
-    """
-    different: list[str] = []
-    for word in words:
-        places = counts.get(word)
-        if places is None:
-            places = counts[word] = {}
-            new.append(word)
-        if number in places:
-            places[number] += 1
-        else:
-            places[number] = 1
-            different.append(word)
-    return different

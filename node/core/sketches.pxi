@@ -1,4 +1,4 @@
-"""The inner loops of extensions: hashes and fields of bits for sketches, and words for search."""
+"""The inner loops of extensions: hashes and fields of bits for sketches."""
 
 cdef uint32_t short_hash(const char *at, size_t size, uint32_t seed) noexcept:
     """MurmurHash2."""
@@ -58,20 +58,3 @@ def add_bits(bytearray field not None, uint64_t size, uint64_t count, bytes item
         place += step
         count -= 1
     return is_new
-
-
-def count_words(dict counts not None, number, list words not None, list new not None):
-    cdef list different = []
-    cdef dict places
-    for word in words:
-        places = counts.get(word)
-        if places is None:
-            places = counts[word] = {}
-            new.append(word)
-        count = places.get(number)
-        if count is None:
-            places[number] = 1
-            different.append(word)
-        else:
-            places[number] = count + 1
-    return different

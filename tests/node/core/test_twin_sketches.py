@@ -37,16 +37,3 @@ def test_a_field_that_is_too_short_is_never_left(core: Any) -> None:
     for size in (0, 9, 1 << 63):
         with pytest.raises(ValueError, match="too short"):
             core.add_bits(bytearray(1), size, 1, b"item")
-
-
-def test_counts_of_words(seed: int) -> None:
-    results = []
-    for core in (plain, compiled):
-        rng, counts, new = random.Random(seed), dict[str, dict[int, int]](), list[str]()
-        different = [
-            core.count_words(counts, number, rng.choices("abcdefghijk", k=number % 9), new)
-            for number in range(30)
-        ]
-        results.append((different, counts, new))
-    assert results[0] == results[1]
-    assert compiled.count_words({"b": {1: 1}}, 2, [*"abab"], []) == ["a", "b"]

@@ -78,7 +78,7 @@ def _safe_writes(primary: Primary, clients: int, pipeline: int, seconds: float) 
             ready.register(client, selectors.EVENT_READ, client)
             owed[client], sent_s[client] = lines, perf_counter()
             client.sendall(batches[client])
-        began_s = perf_counter()
+        began_s, before_s = perf_counter(), primary.cpu_seconds()
         while perf_counter() < began_s + seconds:
             for key, _ in ready.select(seconds):
                 client = key.data
@@ -90,7 +90,12 @@ def _safe_writes(primary: Primary, clients: int, pipeline: int, seconds: float) 
                     times_ms.append((perf_counter() - sent_s[client]) * 1000)
                     owed[client], sent_s[client] = lines, perf_counter()
                     client.sendall(batches[client])
-    return {"throughput": len(times_ms) * pipeline / seconds, "p50_ms": median(times_ms)}
+    count = len(times_ms) * pipeline
+    return {
+        "throughput": count / seconds,
+        "cpu_us": (primary.cpu_seconds() - before_s) / count * 1e6,
+        "p50_ms": median(times_ms),
+    }
 
 
 def _reads_beside_writers(primary: Primary, scale: float) -> Figures:

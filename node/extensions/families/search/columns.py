@@ -5,12 +5,13 @@ Documents have numbers that are never used again.
 
 from array import array
 from bisect import bisect_left, bisect_right
+from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence, Set
 from itertools import filterfalse
 from math import isnan
 from typing import Any, Final, Protocol
 
-from .....extension import count_words, parse_float
+from .....extension import parse_float, pause
 from .pacing import Waiting, in_portions
 from .positions import Position, read_position
 from .schema import Field, Schema
@@ -21,12 +22,15 @@ _BUCKET_MAX: Final = 256
 #: How many recent values a column of tags remembers, and how long each may be.
 _KNOWN_MAX: Final = 256
 _KNOWN_BYTES_MAX: Final = 64
+#: So many occurrences of a word are counted while other clients wait.
+_COUNTED_MAX: Final = 4096
 #: No word contains it, since all are in lower case.
 _END: Final = "X"
-#: Measured costs: of a document in a column, of a different word or tag, of a word or number in a
-#: document, and of a tag or coordinate.
+#: Measured costs: of a document in a column, of a different word or tag, of a word in a text, of a
+#: counted word or a number in a document, and of a tag or coordinate.
 _DOCUMENT_BYTES: Final = 90
 _TERM_BYTES: Final = 300
+_OCCURRENCE_BYTES: Final = 16
 _WORD_BYTES: Final = 45
 _RECORD_BYTES: Final = 105
 
@@ -74,32 +78,40 @@ def texts_in(values: Iterable[Any]) -> list[str]:
 
 
 class TextColumn:
-    """The words of texts."""
+    """The words of texts.
+
+    Most words are never searched for. So a word only gets a list of its documents, and how often
+    each has it is counted when a query asks.
+    """
 
     def __init__(self, field: Field, schema: Schema) -> None:
         self.field, self._stop_words = field, schema.stop_words
         self.clear()
 
     def clear(self) -> None:
-        #: How often each word is in which documents.
-        self.postings: dict[str, dict[int, int]] = {}
-        #: The different words of each document, each followed by `_END`. As objects of their own,
-        #: they would take eight times the memory.
+        #: All words, and a document for each occurrence that is not counted yet.
+        self.postings: dict[str, list[int]] = {}
+        #: At most so many of these are gone.
+        self._gone: dict[str, int] = {}
+        #: For the words that queries have asked for: how often they are in which documents.
+        self._counts: dict[str, Counter[int]] = {}
+        #: The words of each document, each followed by `_END`. As objects of their own, they would
+        #: take eight times the memory.
         self._words: dict[int, str] = {}
         #: The words with the same stem.
         self._families: dict[str, set[str]] = {}
-        #: Those that are not there yet, by their first letter, which their stem has, too. Stems
-        #: take long, and most texts beside vectors are never searched.
+        #: Those that are not there yet, by their first letter, which their stem has, too.
         self._unsorted: dict[str, set[str]] = {}
-        self.record_count = 0
+        #: The different words of all documents, all their words, and the entries in `_counts`.
+        self.record_count = self._word_count = self._counted = 0
 
     @property
     def documents(self) -> Set[int]:
         return self._words.keys()
 
     def estimate_bytes(self) -> int:
-        terms = len(self.postings) + len(self._families)
-        records = _WORD_BYTES * self.record_count
+        terms = len(self.postings) + len(self._families) + len(self._counts)
+        records = _OCCURRENCE_BYTES * self._word_count + _WORD_BYTES * self._counted
         return _DOCUMENT_BYTES * len(self._words) + _TERM_BYTES * terms + records
 
     def parse(self, value: bytes) -> list[str]:
@@ -114,31 +126,66 @@ class TextColumn:
         return self.parse(bytes_of("\n".join(texts_in(values))))
 
     def add(self, documents: Mapping[int, list[str]]) -> None:
-        postings, is_indexed = self.postings, self.field.is_indexed
-        new: list[str] = []
+        if not self.field.is_indexed:
+            self._words.update(dict.fromkeys(documents, ""))
+            return
+        postings, texts = self.postings, self._words
         for number, words in documents.items():
-            different = count_words(postings, number, words if is_indexed else [], new)
-            self.record_count += len(different)
-            different.append("")
-            self._words[number] = _END.join(different)
-        for word in new if self.field.has_stems else ():
-            self._unsorted.setdefault(word[:1], set()).add(word)
+            texts[number] = _END.join(words) + _END if words else ""
+            for word in words:
+                try:
+                    postings[word].append(number)
+                except KeyError:
+                    postings[word] = [number]
+                    if self.field.has_stems:
+                        self._unsorted.setdefault(word[:1], set()).add(word)
+        self._word_count += sum(map(len, documents.values()))
+        self.record_count += sum(map(len, map(set, documents.values())))
 
     def remove(self, number: int) -> None:
         words = self._words.pop(number, "").split(_END)[:-1]
-        self.record_count -= len(words)
-        for word in words:
-            posting = self.postings[word]
-            del posting[number]
-            if not posting:
-                del self.postings[word]
-                if self.field.has_stems and not _take(self._unsorted, word[:1], word):
-                    _take(self._families, stem_of(word), word)
+        self._word_count -= len(words)
+        self.record_count -= len({*words})
+        for word in filter(self.postings.__contains__, words):
+            numbers, counts = self.postings[word], self._counts.get(word)
+            if counts is not None and counts.pop(number, 0):
+                self._counted -= 1
+            # To look for it in a long list would take long.
+            gone = self._gone[word] = self._gone.get(word, 0) + 1
+            if 2 * gone > len(numbers):
+                numbers[:] = filter(self._words.__contains__, numbers)
+                del self._gone[word]
+                if not (numbers or counts):
+                    self._forget(word)
+
+    def _forget(self, word: str) -> None:
+        del self.postings[word]
+        self._counts.pop(word, None)
+        if self.field.has_stems and not _take(self._unsorted, word[:1], word):
+            _take(self._families, stem_of(word), word)
+
+    def count(self, word: str) -> Waiting[None]:
+        """Do most of what `counts_of` has to do, in portions."""
+        while len(self.postings.get(word, ())) > _COUNTED_MAX:
+            self._count(word, _COUNTED_MAX)
+            yield pause()
+
+    def counts_of(self, word: str) -> Mapping[int, int]:
+        """How often a word is in which documents."""
+        if numbers := self.postings.get(word):
+            self._count(word, len(numbers))
+        return self._counts.get(word, {})
+
+    def _count(self, word: str, most: int) -> None:
+        numbers, counts = self.postings[word], self._counts.setdefault(word, Counter())
+        before, some = len(counts), numbers[-most:]
+        del numbers[-most:]
+        counts.update(filter(self._words.__contains__, some) if word in self._gone else some)
+        self._counted += len(counts) - before
 
     def peak_of(self, number: int) -> int:
         """How often a document has its most frequent word."""
-        words = self._words.get(number, "").split(_END)[:-1]
-        return max((self.postings[word][number] for word in words), default=0)
+        return max(Counter(self._words.get(number, "").split(_END)[:-1]).values(), default=0)
 
     def related(self, word: str) -> Waiting[Iterable[str]]:
         """The words with the same stem. The word itself is one of them if the index has it."""
@@ -239,19 +286,22 @@ class SortedNumbers:
         self._last_values: list[float] = []
         self._last_numbers: list[int] = []
 
-    def add(self, value: float, number: int) -> None:
-        """Add a value that the document doesn't have yet. No other one has a higher number."""
-        place = bisect_right(self._last_values, value)
-        values, numbers = self._buckets[place]
-        spot = bisect_right(values, value)
-        values.insert(spot, value)
-        numbers.insert(spot, number)
-        if len(numbers) > _BUCKET_MAX:
-            half = len(numbers) // 2
-            self._buckets.insert(place, (values[:half], numbers[:half]))
-            self._last_values.insert(place, values[half - 1])
-            self._last_numbers.insert(place, numbers[half - 1])
-            del values[:half], numbers[:half]
+    def add(self, documents: Mapping[int, Iterable[float]]) -> None:
+        """Add the different values of documents whose numbers are higher than all before."""
+        buckets, last_values = self._buckets, self._last_values
+        for number, different in documents.items():
+            for value in different:
+                place = bisect_right(last_values, value)
+                values, numbers = buckets[place]
+                spot = bisect_right(values, value)
+                values.insert(spot, value)
+                numbers.insert(spot, number)
+                if len(numbers) > _BUCKET_MAX:
+                    half = len(numbers) // 2
+                    buckets.insert(place, (values[:half], numbers[:half]))
+                    last_values.insert(place, values[half - 1])
+                    self._last_numbers.insert(place, numbers[half - 1])
+                    del values[:half], numbers[:half]
 
     def remove(self, value: float, number: int) -> None:
         place = _place_of(value, number, self._last_values, self._last_numbers)
@@ -313,9 +363,8 @@ class NumberColumn:
 
     def add(self, documents: Mapping[int, Sequence[float]]) -> None:
         self.numbers.update(documents)
-        for number, values in documents.items() if self.field.is_indexed else ():
-            for each in values:
-                self.sorted.add(each, number)
+        if self.field.is_indexed:
+            self.sorted.add(documents)
 
     def remove(self, number: int) -> None:
         values = self.numbers.pop(number, ())
@@ -352,9 +401,7 @@ class PositionColumn:
 
     def add(self, documents: Mapping[int, Sequence[Position]]) -> None:
         self.positions.update(documents)
-        for number, positions in documents.items():
-            for latitude in self._indexed(positions):
-                self.latitudes.add(latitude, number)
+        self.latitudes.add({number: self._indexed(each) for number, each in documents.items()})
 
     def remove(self, number: int) -> None:
         for latitude in self._indexed(self.positions.pop(number, ())):

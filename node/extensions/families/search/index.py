@@ -136,8 +136,10 @@ class Index:
         self.keys.update(zip(numbers, documents, strict=True))
         lengths = [0] * len(numbers)
         for column, fields in zip(self.columns.values(), parsed, strict=True):
-            pairs = zip(numbers, fields, strict=True)
-            column.add({number: each for number, each in pairs if each is not None})
+            present = dict(zip(numbers, fields, strict=True))
+            if None in fields:
+                present = {number: each for number, each in present.items() if each is not None}
+            column.add(present)
             if type(column) is TextColumn:
                 lengths = [n + len(words or ()) for n, words in zip(lengths, fields, strict=True)]
         self.lengths.update(zip(numbers, lengths, strict=True))

@@ -8,7 +8,7 @@ from attrs import define, field
 from .....extension import Error
 from .columns import TagColumn, TextColumn
 from .nodes import NOTHING, Checked, Node, Scores, Search, all_of, any_of, block
-from .pacing import Waiting, filtered
+from .pacing import Waiting, filtered, in_portions
 from .patterns import Pattern
 from .words import shown, stem_of, words_of
 
@@ -39,6 +39,13 @@ class Word(Node):
         )
 
     def prepare(self, search: Search) -> Waiting[None]:
+        self._groups = yield from self._expand(search)
+        for group in self._groups:
+            for column, word in group:
+                yield from column.count(word)
+            yield from in_portions(group, lambda some: [each.counts_of(w) for each, w in some])
+
+    def _expand(self, search: Search) -> Waiting[list[list[tuple[TextColumn, str]]]]:
         columns, text = search.texts(self.fields), self.text
         if isinstance(text, Pattern):
             fitting: list[tuple[TextColumn, str]] = []
@@ -46,8 +53,7 @@ class Word(Node):
                 words = yield from filtered([*column.postings], text.fits)
                 search.budget.spend(len(words))
                 fitting += [(column, word) for word in words]
-            self._groups = [fitting]
-            return
+            return [fitting]
         groups = [[(column, text) for column in columns]]
         if self._has_stems(search):
             stem = stem_of(text)
@@ -57,7 +63,7 @@ class Word(Node):
                 groups[-1] += [(column, word) for word in related if word != stem]
             if stem != text:
                 groups.append([(column, stem) for column in columns])
-        self._groups = groups
+        return groups
 
     @property
     def words(self) -> Set[str]:
@@ -66,7 +72,7 @@ class Word(Node):
 
     def match(self, search: Search) -> Set[int]:
         found = [
-            any_of([each.postings[word].keys() for each, word in group if word in each.postings])
+            any_of([counts.keys() for each, word in group if (counts := each.counts_of(word))])
             for group in self._groups
         ]
         self._sizes = [*map(len, found)]
@@ -77,7 +83,7 @@ class Word(Node):
         for group, size in zip(self._groups, self._sizes, strict=True):
             counts: dict[int, float] = {}
             for column, word in group:
-                posting, weight = column.postings.get(word, {}), column.field.weight
+                posting, weight = column.counts_of(word), column.field.weight
                 for number in posting.keys() & numbers:
                     counts[number] = counts.get(number, 0) + weight * posting[number]
             if counts:

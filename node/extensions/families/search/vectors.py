@@ -11,7 +11,7 @@ from collections.abc import Collection, Mapping, Sequence, Set
 from functools import cache
 from importlib import import_module
 from itertools import repeat
-from math import inf
+from math import inf, nan
 from typing import Any, Final
 
 from attrs import frozen
@@ -27,6 +27,8 @@ _PORTION: Final = 1024
 _QUICK_NUMBERS_MAX: Final = 500_000
 #: Up to this size, rows get much more room at once. It takes no memory until it is used.
 _SMALL_BYTES: Final = 32 * 1024 * 1024
+#: Below this, the squared length of a vector is not exact enough.
+_SQUARE_MIN: Final = 1e-25
 #: What a document costs besides its row.
 _PLACE_BYTES: Final = 90
 
@@ -59,7 +61,7 @@ class VectorColumn:
     def clear(self) -> None:
         library = numpy()
         self._rows = library.zeros((_BLOCK, self.type.dimensions), self._exact)
-        #: The squared length of each row.
+        #: The squared length of each row, as far as its type can tell it.
         self._squares = library.zeros(_BLOCK, self._exact)
         #: The document of each row, or 0; and the row of each document.
         self._numbers = library.zeros(_BLOCK, library.int64)
@@ -108,8 +110,10 @@ class VectorColumn:
             self._rows, self._squares, self._numbers = (
                 _enlarged(each, factor) for each in (self._rows, self._squares, self._numbers)
             )
-        rows = numpy().array(places)
-        self._rows[rows], self._squares[rows] = self._normal(b"".join(documents.values()))
+        # A slice is much quicker than a list of places.
+        rows = slice(used, used + len(places)) if places[0] == used else numpy().array(places)
+        self._rows[rows] = vectors = self._matrix(b"".join(documents.values()))
+        self._squares[rows] = numpy().einsum("ij,ij->i", vectors, vectors)
         self._numbers[rows], self._newest = [*documents], max(documents)
 
     def remove(self, number: int) -> None:
@@ -118,16 +122,8 @@ class VectorColumn:
             self._free.append(place)
             self._numbers[place] = self._squares[place] = 0
 
-    def _normal(self, vectors: bytes) -> tuple[Any, Any]:
-        """Vectors as they are compared, and their squared lengths."""
-        library = numpy()
-        rows = library.frombuffer(vectors, self._exact).reshape(-1, self.type.dimensions)
-        with library.errstate(all="ignore"):
-            if self.type.metric == b"COSINE":
-                wide = rows.astype("float64")
-                lengths = library.sqrt(library.einsum("ij,ij->i", wide, wide)).astype(self._exact)
-                rows = rows / library.where(lengths, lengths, 1)[:, None]
-            return rows, library.einsum("ij,ij->i", rows, rows)
+    def _matrix(self, vectors: bytes) -> Any:
+        return numpy().frombuffer(vectors, self._exact).reshape(-1, self.type.dimensions)
 
     # --- queries ---------------------------------------------------------------------------------
 
@@ -140,7 +136,8 @@ class VectorColumn:
                 "",
             )
         library = numpy()
-        (query,), _ = self._normal(self.parse(blob))
+        query = self._matrix(self.parse(blob))
+        (query,) = _normal(query) if self.type.metric == b"COSINE" else query
         if among is None:
             used = len(self._places) + len(self._free)
             places = None
@@ -152,6 +149,18 @@ class VectorColumn:
             numbers = self._numbers[places]
         rows, squares, metric = self._rows, self._squares, self.type.metric
         return Comparison(rows, squares, places, numbers, self._newest, query, metric)
+
+
+def _normal(rows: Any) -> Any:
+    """Vectors with a length of 1, or else of 0."""
+    library, wide = numpy(), rows.astype("float64")
+    with library.errstate(all="ignore"):
+        lengths = library.sqrt(library.einsum("ij,ij->i", wide, wide))
+        # RediSearch rounds the length first, but it may be too large or too small for that.
+        rounded = lengths.astype(rows.dtype)
+        fits = (rounded >= library.finfo(rows.dtype).tiny) & (rounded < inf)
+        lengths = library.where(fits, rounded, library.where(lengths, lengths, 1))
+        return (wide / lengths[:, None]).astype(rows.dtype)
 
 
 def _enlarged(array: Any, factor: int) -> Any:
@@ -207,8 +216,14 @@ class Comparison:
             products = products if places is None else products[places]
         squares = self._squares[: len(products)] if places is None else self._squares[places]
         own = query @ query
-        rough = squares - 2 * products + own if self._metric == b"L2" else 1 - products
-        error = 4 * (len(query) + 4) * library.finfo(query.dtype).eps * (squares.max() + own + 1)
+        if self._metric == b"COSINE":
+            # Where squares have overflowed or lost their digits, nothing is known.
+            is_known = (squares > _SQUARE_MIN) & (squares < inf)
+            rough, largest = 1 - products / library.sqrt(library.where(is_known, squares, nan)), 1
+        else:
+            rough = squares - 2 * products + own if self._metric == b"L2" else 1 - products
+            largest = squares.max()
+        error = 4 * (len(query) + 4) * library.finfo(query.dtype).eps * (largest + own + 1)
         rough[~is_used] = inf
         if count is not None and count < len(rough):
             radius = min(radius, library.partition(rough, count - 1)[count - 1])
@@ -220,6 +235,7 @@ class Comparison:
         distances = library.empty(len(places), query.dtype)
         for start in range(0, len(places), _PORTION):
             rows = self._rows[places[start : start + _PORTION]]
+            rows = _normal(rows) if self._metric == b"COSINE" else rows
             if self._metric == b"L2":
                 rows -= query
                 distances[start : start + _PORTION] = library.einsum("ij,ij->i", rows, rows)

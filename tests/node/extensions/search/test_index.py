@@ -9,6 +9,7 @@ import pytest
 from clustrio.node.extensions import watching
 from clustrio.node.extensions.families.search import columns
 from clustrio.node.extensions.families.search.definitions import start_over
+from clustrio.node.extensions.families.search.schema import read_schema
 from clustrio.node.extensions.families.search.stemming import _EXCEPTIONS, stem
 from clustrio.node.extensions.families.search.words import stem_of
 
@@ -167,7 +168,7 @@ def test_numbers_stay_sorted(seed: int, monkeypatch: pytest.MonkeyPatch) -> None
     choices = [-inf, *range(9), inf]
     for number in range(1, 500):
         values[number] = random.choice(choices)
-        numbers.add(values[number], number)
+        numbers.add({number: [values[number]]})
         if (old := random.randint(1, number)) in values:
             numbers.remove(values.pop(old), old)
         low, high = random.choices(choices, k=2)
@@ -176,6 +177,30 @@ def test_numbers_stay_sorted(seed: int, monkeypatch: pytest.MonkeyPatch) -> None
                 n for n, each in values.items() if compare(low, each) and compare(each, high)
             }
             assert numbers.between(low, high, above=is_open, below=is_open) == expected
+
+
+def test_words_are_counted_whenever_a_query_asks(
+    seed: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(columns, "_COUNTED_MAX", 2)
+    monkeypatch.setattr(columns, "pause", tuple)
+    schema = read_schema([b"SCHEMA", b"text", b"TEXT"])
+    column, random = columns.TextColumn(schema.fields[0], schema), Random(seed)
+    texts: dict[int, list[str]] = {}
+    for number in range(1, 2000):
+        texts[number] = random.choices("abcdefghij", range(1, 11), k=random.randrange(6))
+        column.add({number: texts[number]})
+        for old in random.sample([*texts], min(len(texts), random.choice((0, 0, 0, 1, 5)))):
+            column.remove(old)
+            del texts[old]
+        word = random.choice("abcdefghij")
+        if random.random() < 0.1:
+            next(column.count(word), None)  # Others are served in the middle of it.
+        elif random.random() < 0.1:
+            counts = {n: words.count(word) for n, words in texts.items() if word in words}
+            assert column.counts_of(word) == counts
+        assert column.postings.keys() == {each for words in texts.values() for each in words}
+    assert column.record_count == sum(len({*words}) for words in texts.values())
 
 
 def test_stems_of_endless_words_are_not_kept() -> None:

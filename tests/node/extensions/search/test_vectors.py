@@ -132,3 +132,14 @@ def hybrid(words: str) -> Any:
 )
 def test_texts_and_vectors_are_combined(words: str, expected: str) -> None:
     assert hybrid(words) == expected
+
+
+def test_the_length_of_a_vector_does_not_matter_for_its_angle() -> None:
+    node = with_vectors(metric="COSINE")
+    for number in range(100):
+        node.call("HSET", f"aside:{number}", "v", packed(1, 1.5 + number))
+    for length in (1e-44, 1e-22, 1, 1e25, 3e38):
+        node.call("HSET", f"{length}", "v", packed(length, length))
+    found = distances(node, "*=>[KNN 5 @v $q AS d]", packed(3e38, 3e38))
+    assert not any(key.startswith(b"aside") for key in found)
+    assert max(found.values()) < 1e-6
