@@ -10,13 +10,13 @@ from functools import partial
 from time import monotonic, sleep
 from typing import Final
 
-from attrs import frozen
+from attrs import evolve, frozen
 
 from ...local.server_process import ServerProcess, StartError
 from ...wire import Caller
 from .measure import Figures, alternate, pin, run_load
 from .report import Comparison, compare
-from .workloads import CHEAPEST, VALUE_BYTES, Workload
+from .workloads import CHEAPEST, VALUE_BYTES, Goal, Workload
 
 _SET: Final = ("SET", "key:__rand_int__", "v" * VALUE_BYTES)
 _REQUESTS: Final = 400_000
@@ -37,6 +37,7 @@ class Condition:
 #: 10 MB is enough for less than half of the 100,000 keys of the load.
 _FULL: Final = ("--maxmemory", "10mb", "--maxmemory-policy")
 _THREADS: Final = ("--io-threads", "2")
+_THREAD_GOALS: Final = (Goal("main_us", 0.5), Goal("cpu_us", 1.4))
 _WITH_LIFETIME: Final = (*_SET, "EX", "1000")
 CONDITIONS: Final = (
     Condition("SET -P 16, full cache, allkeys-lru", (*_FULL, "allkeys-lru")),
@@ -50,8 +51,8 @@ CONDITIONS: Final = (
     ),
     Condition("SET EX -P 16", command=_WITH_LIFETIME),
     Condition("SET -P 16, replica and log", ("--appendonly", "yes"), has_replica=True),
-    Condition("SET, two threads", _THREADS, pipeline=1),
-    Condition("SET -P 16, two threads", _THREADS),
+    Condition("SET, two threads beside one", _THREADS, pipeline=1),
+    Condition("SET -P 16, two threads beside one", _THREADS),
 )
 
 
@@ -64,6 +65,12 @@ def compare_conditions(
 ) -> Iterator[Comparison]:
     """Measure the servers alternately under each condition."""
     for each in conditions:
+        if each.arguments == _THREADS:
+            # Other servers' threads wait busily, which takes minutes without free processors.
+            both = (evolve(each, arguments=()), each)
+            turns = [partial(_measure, one, commands[-1], processor, scale) for one in both]
+            yield compare(each.name, _THREAD_GOALS, alternate(turns, rounds))
+            continue
         turns = [partial(_measure, each, command, processor, scale) for command in commands]
         yield compare(each.name, CHEAPEST, alternate(turns, rounds))
 
@@ -83,10 +90,9 @@ def _measure(
         run_load(server, workload, scale)
         before_s = server.main_thread_seconds()
         figures = run_load(server, workload, scale)
-        if condition.arguments == _THREADS:
-            # This thread runs all commands, so it limits what the server can do.
-            used_s = server.main_thread_seconds() - before_s
-            figures["main_us"] = used_s / (requests * scale) * 1e6
+        # This thread runs all commands, so it limits what the server can do.
+        used_s = server.main_thread_seconds() - before_s
+        figures["main_us"] = used_s / (requests * scale) * 1e6
         return figures
 
 

@@ -17,7 +17,7 @@ from .measure import Figures, alternate
 from .report import Comparison, compare
 from .workloads import MEMORY, VALUE_BYTES, Goal
 
-GOAL: Final = Goal("bytes_per_element", 2)
+GOAL: Final = Goal("bytes_per_element", 1.1)
 #: The size of a batch, which is small enough for its buffers not to matter.
 _BATCH_BYTES: Final = 16_384
 #: The number of elements per command.

@@ -83,7 +83,7 @@ class Workload:
 #: At most the processor time of the best server; measurements differ by 10 %.
 CHEAPEST: Final = (Goal("cpu_us", 1.1),)
 LATENCY: Final = (Goal("p50_ms", 1.5),)
-MEMORY: Final = Goal("bytes_per_key", 1.35)
+MEMORY: Final = Goal("bytes_per_key", 1.1)
 START: Final = Goal("start_ms", 400, is_absolute=True)
 #: For one processor, and for one wheel for each platform.
 BUILD: Final = (Goal("build_s", 60, is_absolute=True), Goal("wheel_mb", 1.5, is_absolute=True))
