@@ -25,6 +25,7 @@ from .workloads import KEY_COUNT, Metric, Workload
 Figures = dict[Metric, float]
 _FILL_BATCH: Final = 1000
 _REPOSITORY: Final = Path(__file__).parents[3]
+_BUILT: Final = (".*", "build", "*.egg-info", "__pycache__", "*.so", "compiled.c")
 
 
 class Loaded(Protocol):
@@ -127,9 +128,12 @@ def measure_build() -> Figures:
     """The processor time to build a wheel, compiler included, and its size."""
     before = resource.getrusage(resource.RUSAGE_CHILDREN)
     with TemporaryDirectory() as folder:
+        # In the repository, the results of earlier builds would be used again.
+        source = Path(folder, "source")
+        shutil.copytree(_REPOSITORY, source, symlinks=True, ignore=shutil.ignore_patterns(*_BUILT))
         command = (sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps")
         subprocess.run(
-            [*command, "--no-build-isolation", "--wheel-dir", folder, str(_REPOSITORY)],
+            [*command, "--no-build-isolation", "--wheel-dir", folder, str(source)],
             env={**os.environ, "CLUSTRIO_PURE": "0"},
             check=True,
         )
