@@ -60,6 +60,7 @@ class ScriptState:
     rules: Any
     read_only: bool
     in_any_slot: bool
+    _may_cross: bool
     #: When it started; 0 if nobody has asked yet.
     started_ns: int
     has_written: bool
@@ -74,27 +75,30 @@ class ScriptState:
     is_asking: bool
     #: In a cluster: the slot of its keys, once known.
     slot: Any
+    _no_words: list[bytes]
     _kernel: Any
     _gate: Any
 
     def __init__(self, kernel: Any, gate: Any) -> None:
-        self._kernel, self._gate = kernel, gate
+        self._kernel, self._gate, self._no_words = kernel, gate, []
         self.session, self.name, self.words, self.rules, self.slot = None, b"", [], None, None
         self.is_function = self.read_only = self.in_any_slot = self.has_written = False
         self.must_stop = self.is_abandoned = self.is_late = self.is_plain = self.is_asking = False
-        self.started_ns = 0
+        self.started_ns, self._may_cross = 0, False
 
     def begin(
         self, session: Client, name: bytes, words: list[bytes], rules: Any, first_key: int
     ) -> None:
-        """Start a script. All keys must be in the slot of the word `first_key`, unless it is 0."""
+        """Start a script. The word `first_key`, unless it is 0, may decide the slot of all keys."""
         gate = self._gate
-        if gate.monitor is not None:
+        if session.gated and gate.monitor is not None:
             # Shown before its commands, and therefore not by the gate.
             gate.monitor(session, words)
-        self.session, self.name, self.words, self.rules = session, name, words, rules
+        if rules is not self.rules:
+            self.rules, self.read_only = rules, rules.read_only
+            self._may_cross = rules.allow_cross_slot
+        self.session, self.name, self.words = session, name, words
         session.is_in_script = True
-        self.read_only = rules.read_only
         self.is_function = self.has_written = self.must_stop = self.is_abandoned = False
         if gate.route is None:
             self.in_any_slot = True
@@ -106,16 +110,16 @@ class ScriptState:
             )
         else:
             config = self._kernel.config
-            self.in_any_slot = rules.allow_cross_slot or config.cluster_allow_cross_slot
+            self.in_any_slot = self._may_cross or config.cluster_allow_cross_slot
             self.is_plain, self.is_asking = False, session.was_asking
-            self.slot = key_slot(words[first_key]) if first_key else None
+            self.slot = key_slot(words[first_key]) if first_key and not self._may_cross else None
         self.started_ns = session.moment_us = 0
 
     def end(self) -> None:
         """End the script."""
         if self.session is not None:
             self.session.is_in_script = False
-        self.session, self.words = None, []
+        self.session, self.words = None, self._no_words
         if self.is_late or self.is_abandoned:
             self.on_unusual_end()
 
@@ -148,7 +152,7 @@ class LuaState:
         protocol: int = 2 if session.encoder is self.encoder else 3
         may_block: bool = session.may_block
         database, encoder = session.db, session.encoder
-        state.begin(session, name, words, rules, 3 if keys and not rules.allow_cross_slot else 0)
+        state.begin(session, name, words, rules, 3 if keys else 0)
         state.is_function = self.has_functions
         session.may_block, session.encoder = False, self.encoder
         effects.depth += 1
@@ -211,6 +215,10 @@ class Evaluation:
         return script is not None and script.has_no_flags
 
     def __call__(self, session: Client, words: list[bytes]) -> bytes:
+        return self.run_script(session, words)
+
+    def run_script(self, session: Client, words: list[bytes]) -> bytes:
+        """Run a request; the compiled loop calls this directly."""
         if self.takes_digests and len(words[1]) != _DIGEST_LENGTH:
             raise NO_SCRIPT
         keys: int = count_keys(words)

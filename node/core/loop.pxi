@@ -205,8 +205,14 @@ cdef class Loop(Answers):
 
     cdef bint _is_simple(self, Executable command) except -1:
         """Whether a request runs a script for which the gate would have nothing to check."""
-        return (isinstance(command.function, Evaluation) and self.slot_use is None
-                and (<Evaluation>command.function).is_simple_in_c(object_of(&self.words[1])))
+        if type(command.function) is not Evaluation or self.slot_use is not None:
+            return False
+        if not self._has_last_script():
+            self.last_script = object_of(&self.words[1])
+        is_simple = (<Evaluation>command.function).is_simple_in_c(self.last_script)
+        if not is_simple:
+            self.last_script = None  # It may be anything, of any size.
+        return is_simple
 
     cdef inline int _record(
             self, Client client, Outcome outcome, const char *request, size_t size) except -1:
@@ -331,12 +337,14 @@ cdef class Loop(Answers):
         cdef int64_t dirty = self.effects.dirty
         self._hand_on()
         # These wake no task, unless they have effects, or call Python, which sets this.
-        if not isinstance(command.function, (ValueCommand, Evaluation, Execution)):
+        cdef bint is_script = type(command.function) is Evaluation
+        if not (is_script or isinstance(command.function, (ValueCommand, Execution))):
             self.has_called = True
         if command.sees_data:
             client.awaited = ALL_WRITES
         try:
-            reply = command.function(client, args)
+            reply = ((<Evaluation>command.function).run_script_in_c(client, args) if is_script
+                     else command.function(client, args))
         except Exception as failure:
             reply = self.owner.on_failure(client, command, args, failure)
         if self.effects.observed and (self.effects.pending or self.effects.dirty != dirty):

@@ -75,6 +75,8 @@ cdef class Requests:
     cdef Name names[NAMES]
     cdef list commands
     cdef Word words[WORDS_MAX]
+    # The text or digest of the last script. Python has hashed it, so it is used again.
+    cdef bytes last_script
 
     def use_commands(self, commands):
         """Set the commands by their names, in upper case."""
@@ -177,8 +179,13 @@ cdef class Requests:
         at[0] = here
         return <int>count
 
+    cdef inline bint _has_last_script(self) noexcept:
+        return self.last_script is not None and is_same(self.words[1], word_in(self.last_script))
+
     cdef list _arguments(self, int count):
-        return [PyBytes_FromStringAndSize(word.at, word.size) for word in self.words[:count]]
+        cdef int index, known = 1 if count > 2 and self._has_last_script() else -1
+        return [self.last_script if index == known else object_of(&self.words[index])
+                for index in range(count)]
 
     cdef int _find_keys(self, Executable command, int count, int *last, int *step) noexcept:
         """The position of the first key, and that of the last one; negative if Python must look."""
