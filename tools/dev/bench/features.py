@@ -45,6 +45,10 @@ _SUBSCRIBERS: Final = 50
 _PUBLISHERS: Final = 50
 _QUEUED: Final = 10
 _TRANSACTION_CLIENTS: Final = 50
+#: Requests, in which `{}` stands for the number of a client, and their replies.
+_Order = tuple[list[str], bytes]
+_OK: Final = b"+OK\r\n"
+_RENAMES: Final[_Order] = (["SET a:{} 1", *["RENAME a:{} b:{}", "RENAME b:{} a:{}"] * 8], _OK * 17)
 _DRAIN_PAUSE_S: Final = 0.001
 _COST_GOAL: Final = (Goal("cost_percent", 3, is_absolute=True),)
 _USER: Final = ("limited", "secret")
@@ -89,18 +93,20 @@ def _take_tokens(name: str) -> Feature:
 # --- transactions --------------------------------------------------------------------------------
 
 
-def _run_transactions(server: ServerProcess, scale: float) -> Figures:
-    """Many clients send MULTI, ten SETs and EXEC at the same time."""
-    value = "v" * VALUE_BYTES
+def _transaction(count: int, *, is_watching: bool = False) -> _Order:
+    watch = ["WATCH key:{}:0"] * is_watching
+    sets = [f"SET key:{{}}:{number} {'v' * VALUE_BYTES}" for number in range(count)]
+    replies = _OK * (1 + is_watching) + b"+QUEUED\r\n" * count + b"*%d\r\n" % count + _OK * count
+    return [*watch, "MULTI", *sets, "EXEC"], replies
+
+
+def _run_orders(order: _Order, server: ServerProcess, scale: float) -> Figures:
+    """Many clients send several requests at the same time, which count as one."""
+    requests, expected = order
     orders = [
-        encode(
-            ["MULTI"],
-            *(["SET", f"key:{client}:{number}", value] for number in range(_QUEUED)),
-            ["EXEC"],
-        )
+        encode(*(each.replace("{}", str(client)).split() for each in requests))
         for client in range(_TRANSACTION_CLIENTS)
     ]
-    expected = b"+OK\r\n" + b"+QUEUED\r\n" * _QUEUED + b"*%d\r\n" % _QUEUED + b"+OK\r\n" * _QUEUED
     rounds = max(20, int(800 * scale))
     with contextlib.ExitStack() as stack:
         sockets = [stack.enter_context(server.connect()) for _ in orders]
@@ -108,8 +114,8 @@ def _run_transactions(server: ServerProcess, scale: float) -> Figures:
         before_s, began_s = server.cpu_seconds(), time.perf_counter()
         for _ in range(rounds):
             sent_s = time.perf_counter()
-            for each, order in zip(sockets, orders, strict=True):
-                each.sendall(order)
+            for each, data in zip(sockets, orders, strict=True):
+                each.sendall(data)
             for each in sockets:
                 _expect(each, expected)
                 delays_ms.append((time.perf_counter() - sent_s) * 1000)
@@ -128,7 +134,7 @@ def _expect(connection: socket.socket, expected: bytes) -> None:
     while reply and len(reply) < len(expected):
         reply += connection.recv(len(expected) - len(reply))
     if reply != expected:
-        raise StartError(f"no reply of a transaction: {reply[:200]!r}")
+        raise StartError(f"unexpected replies: {reply[:200]!r}")
 
 
 # --- messages ------------------------------------------------------------------------------------
@@ -254,7 +260,11 @@ FEATURES: Final[list[Feature]] = [
     _evaluate("EVAL of one line", 1, 100_000),
     _evaluate("EVAL of one line -P 16", 16, 200_000),
     _take_tokens("EVALSHA of the token bucket"),
-    Feature("MULTI of 10 SET, EXEC", CHEAPEST, _run_transactions),
+    Feature("MULTI of 10 SET, EXEC", CHEAPEST, partial(_run_orders, _transaction(_QUEUED))),
+    Feature(
+        "WATCH, MULTI, SET, EXEC", CHEAPEST, partial(_run_orders, _transaction(1, is_watching=True))
+    ),
+    Feature("SET and 16 RENAME", CHEAPEST, partial(_run_orders, _RENAMES)),
     Feature(f"PUBLISH to {_SUBSCRIBERS}", CHEAPEST, _run_publish),
     _cost("GET while a user is restricted", _another_user, goals=_COST_GOAL),
     _cost("GET while a client tracks", _another_tracker, goals=_COST_GOAL),
