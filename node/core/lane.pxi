@@ -36,7 +36,7 @@ cdef class Lane:
     cdef bint is_renewed, has_progress
     # When a write was sent that is the only one to wait, or 0; how long the last such one took.
     cdef int64_t lone_ns, took_ns
-    # What was added to the stream since then.
+    # What was added to the stream since it opened.
     cdef Buffer stream
 
     def __dealloc__(self):
