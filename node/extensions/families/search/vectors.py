@@ -21,6 +21,7 @@ from .schema import Field
 
 #: Rows that are multiplied at once. With many more, the library would start threads of its own.
 _BLOCK: Final = 64
+_GROUP: Final = 16
 #: Rows whose exact distances are calculated at once.
 _PORTION: Final = 1024
 #: With more numbers than this, a comparison is worth a thread.
@@ -61,8 +62,8 @@ class VectorColumn:
     def clear(self) -> None:
         library = numpy()
         self._rows = library.zeros((_BLOCK, self.type.dimensions), self._exact)
-        #: The squared length of each row, as far as its type can tell it.
-        self._squares = library.zeros(_BLOCK, self._exact)
+        #: The squared length of each row. For COSINE: one by its length, or NaN if that is unsure.
+        self._sizes = library.zeros(_BLOCK, self._exact)
         #: The document of each row, or 0; and the row of each document.
         self._numbers = library.zeros(_BLOCK, library.int64)
         self._places: dict[int, int] = {}
@@ -107,20 +108,24 @@ class VectorColumn:
         self._places.update(zip(documents, places, strict=True))
         while len(self._places) + len(self._free) > len(self._numbers):
             factor = 8 if self._rows.nbytes < _SMALL_BYTES else 2
-            self._rows, self._squares, self._numbers = (
-                _enlarged(each, factor) for each in (self._rows, self._squares, self._numbers)
+            self._rows, self._sizes, self._numbers = (
+                _enlarged(each, factor) for each in (self._rows, self._sizes, self._numbers)
             )
         # A slice is much quicker than a list of places.
         rows = slice(used, used + len(places)) if places[0] == used else numpy().array(places)
         self._rows[rows] = vectors = self._matrix(b"".join(documents.values()))
-        self._squares[rows] = numpy().einsum("ij,ij->i", vectors, vectors)
+        sizes = numpy().einsum("ij,ij->i", vectors, vectors)
+        if self.type.metric == b"COSINE":
+            # Squares may have overflowed, or lost their digits.
+            sizes = numpy().where((sizes > _SQUARE_MIN) & (sizes < inf), sizes, nan) ** -0.5
+        self._sizes[rows] = sizes
         self._numbers[rows], self._newest = [*documents], max(documents)
 
     def remove(self, number: int) -> None:
         place = self._places.pop(number, None)
         if place is not None:
             self._free.append(place)
-            self._numbers[place] = self._squares[place] = 0
+            self._numbers[place] = self._sizes[place] = 0
 
     def _matrix(self, vectors: bytes) -> Any:
         return numpy().frombuffer(vectors, self._exact).reshape(-1, self.type.dimensions)
@@ -147,8 +152,8 @@ class VectorColumn:
             places = library.fromiter(found, library.int64, len(among))
             places = places[places >= 0]
             numbers = self._numbers[places]
-        rows, squares, metric = self._rows, self._squares, self.type.metric
-        return Comparison(rows, squares, places, numbers, self._newest, query, metric)
+        rows, sizes, metric = self._rows, self._sizes, self.type.metric
+        return Comparison(rows, sizes, places, numbers, self._newest, query, metric)
 
 
 def _normal(rows: Any) -> Any:
@@ -174,7 +179,7 @@ class Comparison:
     """A query and the rows of a column, for any thread."""
 
     _rows: Any
-    _squares: Any
+    _sizes: Any
     #: The rows to compare and their documents; None: the first ones, which fill whole blocks.
     _places: Any
     _numbers: Any
@@ -193,13 +198,18 @@ class Comparison:
         if not len(self._numbers):
             return {}
         with library.errstate(all="ignore"):
-            numbers = self._numbers.copy()
-            chosen = self._candidates((numbers > 0) & (numbers <= self._newest), count, radius)
-            numbers = numbers[chosen]
+            chosen = self._candidates(self._are_used(self._numbers), count, radius)
+            numbers = self._numbers[chosen]
+            # The loop may have given some of these rows to other documents meanwhile.
+            is_kept = self._are_used(numbers)
+            chosen, numbers = chosen[is_kept], numbers[is_kept]
             distances = self._distances(chosen if self._places is None else self._places[chosen])
         order = library.lexsort((numbers, distances))
         order = order[distances[order] <= radius][:count]
         return dict(zip(numbers[order].tolist(), distances[order].tolist(), strict=True))
+
+    def _are_used(self, numbers: Any) -> Any:
+        return (numbers > 0) & (numbers <= self._newest)
 
     def _candidates(self, is_used: Any, count: int | None, radius: float) -> Any:
         """Where in `_numbers` the nearest documents can be, whatever the errors of rounding.
@@ -214,19 +224,24 @@ class Comparison:
             blocks = self._rows[: used + -used % _BLOCK].reshape(-1, _BLOCK, len(query))
             products = (blocks @ query).reshape(-1)
             products = products if places is None else products[places]
-        squares = self._squares[: len(products)] if places is None else self._squares[places]
+        sizes = self._sizes[: len(products)] if places is None else self._sizes[places]
         own = query @ query
-        if self._metric == b"COSINE":
-            # Where squares have overflowed or lost their digits, nothing is known.
-            is_known = (squares > _SQUARE_MIN) & (squares < inf)
-            rough, largest = 1 - products / library.sqrt(library.where(is_known, squares, nan)), 1
+        # In place: each new array of this size would come from the system, page by page.
+        rough, largest = products, 1 if self._metric == b"COSINE" else sizes.max()
+        if self._metric == b"L2":
+            rough *= -2
+            rough += sizes
+            rough += own
         else:
-            rough = squares - 2 * products + own if self._metric == b"L2" else 1 - products
-            largest = squares.max()
+            rough *= sizes if self._metric == b"COSINE" else 1
+            library.subtract(1, rough, out=rough)
         error = 4 * (len(query) + 4) * library.finfo(query.dtype).eps * (largest + own + 1)
         rough[~is_used] = inf
         if count is not None and count < len(rough):
-            radius = min(radius, library.partition(rough, count - 1)[count - 1])
+            # The best of each group of rows give a limit that is almost as good.
+            group = _GROUP if len(rough) > _GROUP * _GROUP * count else 1
+            best = library.fmin.reduce(rough[len(rough) % group :].reshape(group, -1))
+            radius = min(radius, library.partition(best, count - 1)[count - 1])
         # After an overflow, something is NaN, and such rows remain.
         return library.flatnonzero(~(rough > radius + error) & is_used)
 

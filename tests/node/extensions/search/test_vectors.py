@@ -143,3 +143,13 @@ def test_the_length_of_a_vector_does_not_matter_for_its_angle() -> None:
     found = distances(node, "*=>[KNN 5 @v $q AS d]", packed(3e38, 3e38))
     assert not any(key.startswith(b"aside") for key in found)
     assert max(found.values()) < 1e-6
+
+
+@pytest.mark.parametrize("metric", ["L2", "IP", "COSINE"])
+def test_the_nearest_of_many_are_the_first_of_all(metric: str, seed: int) -> None:
+    node, random = with_vectors(metric=metric), Random(seed)
+    for number in range(9000):
+        node.call("HSET", number, "v", packed(random.gauss(), random.gauss()))
+    query = packed(0.3, -1)
+    first = [*distances(node, "*=>[KNN 1000 @v $q AS d]", query).values()][:2]
+    assert [*distances(node, "*=>[KNN 2 @v $q AS d]", query).values()] == first
