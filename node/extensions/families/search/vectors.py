@@ -21,6 +21,7 @@ from .schema import Field
 
 #: Rows that are multiplied at once. With many more, the library would start threads of its own.
 _BLOCK: Final = 64
+#: Rows of which only the nearest counts when a first limit for the distance is chosen.
 _GROUP: Final = 16
 #: Rows whose exact distances are calculated at once.
 _PORTION: Final = 1024
@@ -62,7 +63,7 @@ class VectorColumn:
     def clear(self) -> None:
         library = numpy()
         self._rows = library.zeros((_BLOCK, self.type.dimensions), self._exact)
-        #: The squared length of each row. For COSINE: one by its length, or NaN if that is unsure.
+        #: The squared length of each row. For COSINE: 1 / length, or NaN if that is unknown.
         self._sizes = library.zeros(_BLOCK, self._exact)
         #: The document of each row, or 0; and the row of each document.
         self._numbers = library.zeros(_BLOCK, library.int64)
@@ -198,18 +199,14 @@ class Comparison:
         if not len(self._numbers):
             return {}
         with library.errstate(all="ignore"):
-            chosen = self._candidates(self._are_used(self._numbers), count, radius)
-            numbers = self._numbers[chosen]
-            # The loop may have given some of these rows to other documents meanwhile.
-            is_kept = self._are_used(numbers)
-            chosen, numbers = chosen[is_kept], numbers[is_kept]
+            # Documents that go meanwhile stay in the result: the query has to notice their loss.
+            numbers = self._numbers.copy()
+            chosen = self._candidates((numbers > 0) & (numbers <= self._newest), count, radius)
+            numbers = numbers[chosen]
             distances = self._distances(chosen if self._places is None else self._places[chosen])
         order = library.lexsort((numbers, distances))
         order = order[distances[order] <= radius][:count]
         return dict(zip(numbers[order].tolist(), distances[order].tolist(), strict=True))
-
-    def _are_used(self, numbers: Any) -> Any:
-        return (numbers > 0) & (numbers <= self._newest)
 
     def _candidates(self, is_used: Any, count: int | None, radius: float) -> Any:
         """Where in `_numbers` the nearest documents can be, whatever the errors of rounding.
@@ -233,7 +230,8 @@ class Comparison:
             rough += sizes
             rough += own
         else:
-            rough *= sizes if self._metric == b"COSINE" else 1
+            if self._metric == b"COSINE":
+                rough *= sizes
             library.subtract(1, rough, out=rough)
         error = 4 * (len(query) + 4) * library.finfo(query.dtype).eps * (largest + own + 1)
         rough[~is_used] = inf

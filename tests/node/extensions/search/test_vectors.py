@@ -6,6 +6,9 @@ from typing import Any
 
 import pytest
 
+from clustrio.node.extensions.families.search.schema import read_schema
+from clustrio.node.extensions.families.search.vectors import Comparison, VectorColumn
+
 from ...harness import Failure, MemoryNode
 
 pytest.importorskip("numpy")
@@ -153,3 +156,21 @@ def test_the_nearest_of_many_are_the_first_of_all(metric: str, seed: int) -> Non
     query = packed(0.3, -1)
     first = [*distances(node, "*=>[KNN 1000 @v $q AS d]", query).values()][:2]
     assert [*distances(node, "*=>[KNN 2 @v $q AS d]", query).values()] == first
+
+
+def test_documents_that_go_during_a_comparison_stay_in_its_result(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The query counts them, to see whether it has to compare again."""
+    words = b"SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2".split()
+    column = VectorColumn(read_schema(words).fields[0])
+    column.add({number: packed(number, 0) for number in range(1, 10)})
+    find = Comparison._candidates
+
+    def find_and_remove(*arguments: Any) -> Any:
+        chosen = find(*arguments)
+        column.remove(1)
+        return chosen
+
+    monkeypatch.setattr(Comparison, "_candidates", find_and_remove)
+    assert [*column.compare(packed(0, 0), None).nearest(2, 100)] == [1, 2]
