@@ -84,7 +84,7 @@ class Reign:
 
 @record
 class Permit:
-    """What the caller may do by itself, until it tells the member anything but what it has done.
+    """What the caller may do without asking. It ends with the next call of the member.
 
     A primary: send the replies to what is in its own file and acknowledged by all partners. Any
     other member: acknowledge what is in its file.

@@ -44,7 +44,7 @@ _GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "master_repl_offset": ("master_repl_offset", "Position in the replication stream"),
     "durable_members": ("durable_members", "Nodes that count in the durable shard"),
     "durable_witness": ("durable_witness", "Whether the shard has a witness, which only votes"),
-    "durable_copies": ("durable_copies", "Members that have every committed write"),
+    "durable_copies": ("durable_copies", "Members that keep up with committed writes"),
     "durable_held_replies": ("durable_held_replies", "Replies that wait for a majority"),
     "durable_lease_ms": ("durable_lease_milliseconds", "How long reads need no majority"),
     "durable_incomplete": ("durable_incomplete", "Whether this member lacks data, and cannot vote"),

@@ -37,7 +37,7 @@ class Answering(Plane):
         #: disk.
         self.before_sending = None
         self.keeper, self.source = None, -1
-        #: What reads that socket.
+        #: The `DirectReader` of the socket in `source`.
         self.reader: Any = None
         #: The replies of the current pass, besides those in the core.
         self._replies: list[tuple[Session, bytes]] = []
