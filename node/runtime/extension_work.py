@@ -1,6 +1,9 @@
 """Does what commands of extensions wait for: work in threads, and requests to all shards."""
 
+import os
+import sys
 from collections.abc import Callable, Coroutine
+from contextlib import suppress
 from functools import partial
 from math import ceil
 from typing import Any, Final
@@ -18,6 +21,7 @@ from .clock import set_clock
 from .dataplane import DataPlane
 from .inner_link import InnerLink
 from .link import Link
+from .threads import Threads
 from .tls import TlsContexts
 
 #: Jobs that wait for a thread.
@@ -36,13 +40,22 @@ _BROKEN: Final = (
 )
 
 
+def _step_back() -> None:
+    """Never take the processor away from the loop when this thread wakes up."""
+    if sys.platform == "linux":
+        with suppress(OSError):  # A sandbox may forbid it, which only costs time.
+            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
+
+
 class ExtensionWork:
     """The tasks of one node."""
 
     def __init__(self, plane: DataPlane, contexts: Callable[[], TlsContexts | None]) -> None:
         self._plane, self._contexts = plane, contexts
         self._machine = plane.machine
-        self._threads = trio.CapacityLimiter(self._machine.config.extension_workers)
+        self._threads = Threads(
+            plane, "extension", self._machine.config.extension_workers, _step_back
+        )
         self._waiting = 0
         self._links: dict[Address, Link] = {}
         self._tasks, self._wanted = trio.open_memory_channel[
@@ -57,6 +70,7 @@ class ExtensionWork:
                     nursery.start_soon(task)
         finally:
             # The process of a node in a thread lives on.
+            self._threads.close(waits=False)
             while self._links:
                 self._links.popitem()[1].close()
 
@@ -64,27 +78,35 @@ class ExtensionWork:
         """See `Carrier`."""
         if self._waiting >= _WAITING_MAX:
             raise _BUSY
+        finish = partial(self._after_pass, done)
+        if isinstance(wish, Question):
+            self._tasks.send_nowait(partial(self._wait_for_all, session, wish, done))
+        elif wish is PAUSE:
+            self._threads.soon(partial(finish, None, None))
+        else:
+            self._threads.begin(partial(wish.function, *wish.arguments), finish)
         self._waiting += 1
-        self._tasks.send_nowait(partial(self._do, session, wish, done))
 
-    async def _do(self, session: Session, wish: Work | Question, done: Done) -> None:
-        result: Any = None
-        failure: BaseException | None = None
-        try:
-            if isinstance(wish, Question):
-                result = await self._ask_all(session, wish)
-            elif wish is PAUSE:
-                await trio.lowlevel.checkpoint()
-            else:
-                result = await trio.to_thread.run_sync(
-                    wish.function, *wish.arguments, abandon_on_cancel=True, limiter=self._threads
-                )
-        except Exception as caught:
-            failure = caught
-        finally:
-            self._waiting -= 1
+    def _after_pass(self, done: Done, result: Any, failure: BaseException | None) -> None:
+        """The clients of this pass get their replies first."""
+        self._plane.after_pass.append(partial(self._finish, done, result, failure))
+
+    def _finish(self, done: Done, result: Any, failure: BaseException | None) -> None:
+        if self._plane.is_in_command:
+            # Nothing may happen in the middle of a long script.
+            self._threads.soon(partial(self._after_pass, done, result, failure))
+            return
+        self._waiting -= 1
         set_clock(self._machine.clock)
         done(result, failure)
+
+    async def _wait_for_all(self, session: Session, question: Question, done: Done) -> None:
+        try:
+            replies = await self._ask_all(session, question)
+        except Exception as failure:
+            self._finish(done, None, failure)
+        else:
+            self._finish(done, replies, None)
         self._plane.flush_awake()
 
     # --- other nodes -----------------------------------------------------------------------------

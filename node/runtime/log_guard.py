@@ -6,7 +6,8 @@ one fsync serves all writes that have arrived during the last one.
 
 import os
 from collections.abc import Callable
-from time import monotonic
+from functools import partial
+from time import monotonic, perf_counter_ns
 from typing import Final, NoReturn, Protocol
 
 from ..core.plain_held import Guard
@@ -14,12 +15,26 @@ from ..dispatch.records import Records
 from ..machine import Machine
 from ..persistence.positions import Position
 from ..persistence.status import LogState
-from .disk import FatalDiskError
+from .disk import Disk, FatalDiskError
 from .log_files import LogFiles
-from .syncing import Attendant, SyncThread
+from .threads import Attendant, Threads
 
 #: How often the file of an ordinary node says how much of the replication stream it has.
 _NOTE_EVERY_S: Final = 1.0
+
+
+def _sync(disk: Disk, descriptors: list[int]) -> tuple[str | None, int]:
+    """Sync files and close their descriptors; returns the error, if any, and the nanoseconds."""
+    started_ns = perf_counter_ns()
+    try:
+        for descriptor in descriptors:
+            disk.sync(descriptor)
+        return None, perf_counter_ns() - started_ns
+    except OSError as failure:
+        return failure.strerror or str(failure), perf_counter_ns() - started_ns
+    finally:
+        for descriptor in descriptors:
+            os.close(descriptor)
 
 
 class ReplySender(Attendant, Protocol):
@@ -42,7 +57,7 @@ class LogGuard:
         self._state = machine.persistence
         self._plane = plane
         self._files = files
-        self._thread = SyncThread(files.disk, plane, self._on_synced)
+        self._thread = Threads(plane, "fsync", 1)
         #: What the file had when the present fsync began.
         self._mark = (0, 0)
         self._position: Position | None = None
@@ -132,10 +147,12 @@ class LogGuard:
         descriptors, files.retired = files.retired, []
         if files.descriptor is not None:
             descriptors.append(os.dup(files.descriptor))
-        self._thread.begin(descriptors)
+        self._thread.begin(partial(_sync, files.disk, descriptors), self._on_synced)
 
-    def _on_synced(self, error: str | None, elapsed_ns: int) -> None:
-        files = self._files
+    def _on_synced(self, result: tuple[str | None, int], bug: BaseException | None) -> None:
+        if bug is not None:
+            raise bug
+        files, (error, elapsed_ns) = self._files, result
         files.is_syncing = False
         self._state.pending_syncs -= 1
         try:
@@ -163,5 +180,5 @@ class LogGuard:
 
     def close(self) -> None:
         """Wait for the other thread. Whatever is written now is synced at once."""
-        self._thread.close()
+        self._thread.close(waits=True)
         self._files.is_guarded = False

@@ -1,0 +1,98 @@
+"""Work in threads, and when the loop goes on with commands that have waited."""
+
+import select
+import threading
+from collections.abc import Callable, Iterator
+from functools import partial
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from clustrio.node.extensions.work import pause
+from clustrio.node.runtime.extension_work import ExtensionWork
+from clustrio.node.runtime.threads import Threads
+
+from ..harness import MemoryNode
+
+_PATIENCE_S = 60
+
+
+class Plane(SimpleNamespace):
+    """A loop without clients."""
+
+    def attend(self, descriptor: int, on_readable: Callable[[], None]) -> None:
+        self.descriptor, self.on_readable = descriptor, on_readable
+
+    def run_pass(self) -> None:
+        self.after_pass: list[Callable[[], None]] = []
+        assert select.select([self.descriptor], [], [], _PATIENCE_S)[0]
+        self.on_readable()
+        for function in self.after_pass:
+            function()
+
+
+@pytest.fixture
+def pool() -> Iterator[tuple[Plane, Threads]]:
+    plane = Plane()
+    threads = Threads(plane, "test", 2)
+    yield plane, threads
+    threads.close(waits=True)
+
+
+def test_the_loop_gets_results_and_failures(pool: tuple[Plane, Threads]) -> None:
+    (plane, threads), seen = pool, list[Any]()
+    for job in (partial(int, "1"), partial(int, "x"), threading.get_ident):
+        threads.begin(job, lambda result, failure: seen.append((result, type(failure))))
+        plane.run_pass()
+    assert seen[:2] == [(1, type(None)), (None, ValueError)]
+    assert seen[2][0] != threading.get_ident()
+
+
+def test_as_many_jobs_run_at_once_as_there_are_threads(pool: tuple[Plane, Threads]) -> None:
+    (plane, threads), both, seen = pool, threading.Barrier(2, timeout=_PATIENCE_S), set[Any]()
+
+    def meet() -> int:
+        both.wait()
+        return threading.get_ident()
+
+    for _ in range(6):
+        threads.begin(meet, lambda result, failure: seen.add(failure or result))
+    for _ in range(6):
+        plane.run_pass()
+    assert [*map(type, seen)] == [int, int]
+
+
+def test_a_job_can_outlast_the_node() -> None:
+    has_begun, is_closed, seen = threading.Event(), threading.Event(), list[Any]()
+
+    def work() -> None:
+        seen.append(threading.current_thread())
+        has_begun.set()
+        is_closed.wait(_PATIENCE_S)
+
+    threads = Threads(Plane(), "test", 1)
+    threads.begin(work, lambda *outcome: seen.append(outcome))
+    assert has_begun.wait(_PATIENCE_S)
+    threads.close(waits=False)
+    is_closed.set()
+    seen.pop().join(_PATIENCE_S)
+    assert not seen
+
+
+def test_one_paused_command_goes_on_in_each_pass_but_none_during_a_script() -> None:
+    node, seen = MemoryNode(), list[Any]()
+    plane: Any = Plane(machine=node.machine, is_in_command=False)
+    work = ExtensionWork(plane, lambda: None)
+    try:
+        for number in range(1000):
+            work.begin(node.session, pause(), partial(lambda n, *outcome: seen.append(n), number))
+        for is_in_command, expected in ((False, [0]), (True, [0]), (False, [0, 2])):
+            plane.is_in_command = is_in_command
+            plane.run_pass()
+            assert seen == expected
+        for _ in range(998):
+            plane.run_pass()
+        assert sorted(seen) == [*range(1000)]
+    finally:
+        work._threads.close(waits=True)
