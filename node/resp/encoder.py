@@ -24,6 +24,7 @@ EMPTY_ARRAY: Final = b"*0\r\n"
 #: A tuple of bytes as an array of bulk strings, in C.
 pack_bulks: Final[Callable[[tuple[bytes, ...]], bytes]] = cast("Any", pack_command)
 
+_ONLY_BYTES: Final = {bytes}
 _CACHED = 1024
 _INTEGERS: Final = [b":%d\r\n" % number for number in range(_CACHED)]
 #: Indexed by the length of a bulk string; building this prefix is the dearest part of a GET reply.
@@ -105,6 +106,11 @@ class Resp2:
 
     def encode(self, value: object) -> bytes:
         """Any structure of texts, numbers, None, lists, dicts, errors, and of the classes above."""
+        # Each case below takes as long as all that is done for the most frequent ones here.
+        if type(value) is bytes:
+            return bulk(value)
+        if type(value) is list and {*map(type, value)} == _ONLY_BYTES:
+            return bulk_array(value)
         match value:
             case None:
                 return self.null
