@@ -14,7 +14,7 @@ A node loads a file with the directive `extension shop.py`. The page "Your first
 documentation begins here; `node/extensions/README.md` has all the details.
 """
 
-from ..node.core import HashValue, add_bits, has_bits, hash32, hash64
+from ..node.core import HashValue, Vectors, add_bits, has_bits, hash32, hash64
 from ..node.core import float_of as parse_float
 from ..node.errors import wrong_arity
 from ..node.extensions.execution import Call, Error, Key, PartialError
@@ -66,6 +66,7 @@ __all__ = [
     "PartialError",
     "Status",
     "Value",
+    "Vectors",
     "add_bits",
     "check_memory",
     "command",

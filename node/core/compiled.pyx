@@ -44,6 +44,7 @@ include "texts.pxi"
 include "decimals.pxi"
 include "registers.pxi"
 include "sketches.pxi"
+include "vectors.pxi"
 
 include "requests.pxi"
 include "held.pxi"

@@ -19,6 +19,7 @@ from .plain_snapshot import checksum, decode_listpack, decode_texts, encode_elem
 from .plain_store import Removed, Store
 from .plain_stream_groups import Consumer, ConsumerGroup
 from .plain_streams import StreamValue
+from .plain_vectors import Vectors
 from .plain_zsets import ZSetValue, load_scores, save_scores
 from .state import Budget, Limits, Moment, Signals, Statistics
 from .vocabulary import CoreCommand, in_core
@@ -44,6 +45,7 @@ __all__ = [
     "Statistics",
     "Store",
     "StreamValue",
+    "Vectors",
     "ZSetValue",
     "add_bits",
     "add_listpack",

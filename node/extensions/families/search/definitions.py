@@ -48,7 +48,7 @@ from .sharing import (
     own_dropped,
     read_everywhere,
 )
-from .vectors import VectorColumn, numpy
+from .vectors import VectorColumn, prepare_vectors
 from .words import bytes_of
 
 _UNKNOWN: Final = "Unknown Index name"
@@ -80,7 +80,7 @@ def _create(words: Sequence[bytes]) -> Waiting[bool]:
     identity, name = rest.take("CREATE"), rest.take("CREATE")
     schema = read_schema([*rest.rest()])
     if any(field.vector for field in schema.fields):
-        yield work(numpy)
+        yield work(prepare_vectors)
     definition, old = (b"_FT.CHANGE", b"CREATE", *words), kept().get(INDEX + name)
     if identity in own_dropped() or not (
         old is None
@@ -172,7 +172,7 @@ def _alter(words: Sequence[bytes]) -> Waiting[bool]:
         return False
     fields = with_fields(evolve(index.schema, fields=()), Words(added)).fields
     if any(field.vector for field in fields):
-        yield work(numpy)
+        yield work(prepare_vectors)
         index = find(name)
     if is_clustered() and all(field in index.schema.fields for field in fields):
         return True  # A search has passed them on already.

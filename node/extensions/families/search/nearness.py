@@ -1,13 +1,14 @@
 """The parts of a query that compare vectors."""
 
 from collections.abc import Collection, Sequence, Set
-from heapq import nsmallest
+from itertools import islice
 from math import inf
+from operator import itemgetter
 from typing import Final
 
 from attrs import define, field
 
-from .....extension import Error, work
+from .....extension import Error
 from .nodes import Everything, Node, Search
 from .pacing import Waiting
 from .vectors import VectorColumn
@@ -39,6 +40,8 @@ class Near(Node):
     radius: float = inf
     #: The documents to choose from.
     among: Node = field(factory=Everything)
+    #: The vector as the column stores it.
+    _query: bytes = field(default=b"", init=False)
     #: The nearest ones of the documents up to a number.
     _known: dict[int, float] = field(factory=dict, init=False)
     _last_number: int = field(default=0, init=False)
@@ -53,15 +56,13 @@ class Near(Node):
         yield from self.among.prepare(search)
         allowed = self._match_among(search)
         has_all = len(allowed) == len(search.everything)
-        comparison = vectors_of(search, self.name).compare(
-            self.vector, None if has_all else allowed
+        self._last_number = newest = search.index.last_number
+        column = vectors_of(search, self.name)
+        self._query = column.read_query(self.vector)
+        count = None if self.count is None else self.count + _SPARE
+        self._known = yield from column.nearest(
+            self._query, None if has_all else allowed, newest, count, self.radius
         )
-        self._last_number = search.index.last_number
-        limits = None if self.count is None else self.count + _SPARE, self.radius
-        if comparison.is_slow:
-            self._known = yield work(comparison.nearest, *limits)
-        else:
-            self._known = comparison.nearest(*limits)
         search.budget.spend(len(self._known))
 
     def _match_among(self, search: Search) -> Set[int]:
@@ -71,16 +72,18 @@ class Near(Node):
 
     def match(self, search: Search) -> Set[int]:
         allowed, known, count = self._match_among(search), self._known, self.count
-        living = known.keys() & allowed if count is None else search.living(known)
-        found = {number: known[number] for number in living}
+        living = known.keys() & allowed if count is None else search.living(islice(known, count))
         others: Collection[int] = range(self._last_number + 1, search.index.last_number + 1)
-        if count is not None and len(known) - len(found) > _SPARE:
-            others = allowed
+        if count is not None and len(living) < count:
+            living = search.living(known)
+            if len(known) - len(living) > _SPARE:
+                others = allowed
+        found = {number: known[number] for number in living}
         if others := search.living(filter(allowed.__contains__, others)):
-            comparison = vectors_of(search, self.name).compare(self.vector, others)
-            found.update(comparison.nearest(None if count is None else count + 1, self.radius))
-        if count is not None:
-            found = dict(nsmallest(count, found.items(), key=lambda pair: pair[::-1]))
+            column = vectors_of(search, self.name)
+            found.update(column.nearest_now(self._query, others, count, self.radius))
+        if count is not None and (others or len(found) > count):
+            found = dict(sorted(found.items(), key=itemgetter(1, 0))[:count])
         if self.distance:
             search.distances[self.distance] = found
         return found.keys()

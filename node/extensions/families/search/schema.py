@@ -23,14 +23,14 @@ _HARMLESS: Final[Mapping[bytes, int]] = {
 }
 _ALGORITHMS: Final = (b"FLAT", b"HNSW")
 _METRICS: Final = (b"L2", b"IP", b"COSINE")
-#: The types of the numbers in vectors, and their sizes.
-_NUMBER_TYPES: Final[Mapping[bytes, int]] = {
-    b"INT8": 1,
-    b"UINT8": 1,
-    b"BFLOAT16": 2,
-    b"FLOAT16": 2,
-    b"FLOAT32": 4,
-    b"FLOAT64": 8,
+#: The types of the numbers in vectors: their sizes, and their letters for `Vectors`.
+_NUMBER_TYPES: Final[Mapping[bytes, tuple[int, bytes]]] = {
+    b"INT8": (1, b"b"),
+    b"UINT8": (1, b"B"),
+    b"BFLOAT16": (2, b"E"),
+    b"FLOAT16": (2, b"e"),
+    b"FLOAT32": (4, b"f"),
+    b"FLOAT64": (8, b"d"),
 }
 _DIMENSIONS_MAX: Final = 32768
 #: The parameters of vectors that only concern the speed of approximate indexes.
@@ -108,7 +108,11 @@ class VectorType:
 
     @property
     def size_bytes(self) -> int:
-        return self.dimensions * _NUMBER_TYPES[self.numbers]
+        return self.dimensions * _NUMBER_TYPES[self.numbers][0]
+
+    @property
+    def kind(self) -> bytes:
+        return _NUMBER_TYPES[self.numbers][1]
 
 
 @frozen

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterable, Sequence
 from heapq import nsmallest
+from itertools import chain
 from operator import itemgetter
 from typing import Any
 
@@ -94,7 +95,7 @@ def _fields_reader(search: Search, request: Request) -> Callable[[int], list[byt
                 if number in found:
                     fields += (name, format_number(found[number]))
             if is_hash(value):
-                fields += (word for pair in value.items() for word in pair)
+                fields += chain.from_iterable(value.items())
         for name, shown, read_field in readers:
             if name in distances:
                 if number in distances[name]:

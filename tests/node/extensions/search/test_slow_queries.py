@@ -2,6 +2,7 @@
 
 import struct
 from collections.abc import Callable
+from functools import partial
 from random import Random
 from typing import Any
 
@@ -53,8 +54,14 @@ class Busy(MemoryNode):
             wish, done = self._jobs.pop()
             assert isinstance(wish, Work)
             self.wishes.append(wish)
-            meanwhile()
-            done(wish.function(*wish.arguments), None)
+            # Others act before a thread has looked at the data, or afterwards.
+            is_early = self._random.random() < 0.5
+            if is_early:
+                meanwhile()
+            result = wish.function(*wish.arguments)
+            if not is_early:
+                meanwhile()
+            done(result, None)
         return (replies or self.take_pushed())[0]
 
 
@@ -63,7 +70,7 @@ def node(seed: int, monkeypatch: pytest.MonkeyPatch) -> Busy:
     monkeypatch.setattr(pacing, "_FIRST_PORTION", 5)
     monkeypatch.setattr(pacing, "_PORTION_MAX", 5)
     monkeypatch.setattr(pacing, "_TURN_NS", 10**12)
-    monkeypatch.setattr(vectors, "_QUICK_NUMBERS_MAX", 0)
+    monkeypatch.setattr(vectors, "_QUICK_BYTES_MAX", 0)
     for module in (finding, nearness):
         monkeypatch.setattr(module, "_SPARE", 1)
     return Busy(seed)
@@ -89,6 +96,18 @@ def test_the_result_is_that_of_the_end_of_a_query(node: Busy, query: str) -> Non
 def test_vectors_are_compared_in_a_thread(node: Busy) -> None:
     node.ask("FT.SEARCH", "i", "*=>[KNN 1 @v $q]", "PARAMS", 2, "q", bytes(4))
     assert node.wishes[0] is not PAUSE
+
+
+@pytest.mark.parametrize("gone", [1, 2, 5, 20])
+def test_the_nearest_documents_can_go_during_a_comparison(node: Busy, gone: int) -> None:
+    words = ("FT.SEARCH", "i", "*=>[KNN 4 @v $q]", "PARAMS", 2, "q", bytes(4), "NOCONTENT")
+    for _ in range(8):
+        for key in range(_COUNT):
+            node.write(key)
+        nearest = node.ask(*words[:2], f"*=>[KNN {gone} @v $q]", *words[3:], "LIMIT", 0, gone)[1:]
+        reply = node.ask(*words, meanwhile=partial(node.other.call, "DEL", *nearest))
+        assert reply[0] == 4
+        assert reply == node.ask(*words)
 
 
 def test_an_aggregation_counts_each_key_once(node: Busy) -> None:

@@ -1,13 +1,14 @@
 """Vectors, and FT.HYBRID."""
 
 import struct
+import sys
 from random import Random
 from typing import Any
 
 import pytest
 
-from clustrio.node.extensions.families.search.schema import read_schema
-from clustrio.node.extensions.families.search.vectors import Comparison, VectorColumn
+from clustrio.node.core import IS_COMPILED, plain
+from clustrio.node.extensions.families.search import vectors
 
 from ...harness import Failure, MemoryNode
 
@@ -105,6 +106,17 @@ def test_expired_vectors_leave_their_places_to_others() -> None:
     assert [*distances(node, "*=>[KNN 2 @v $q AS d]", packed(0, 0))] == [b"60", b"61"]
 
 
+@pytest.mark.skipif(not IS_COMPILED, reason="there is no compiled core")
+def test_only_the_plain_core_needs_numpy(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setitem(sys.modules, "numpy", None)
+    node = with_vectors()
+    node.call("HSET", "a", "v", packed(3, 4))
+    assert distances(node, "*=>[KNN 1 @v $q AS d]", packed(0, 0)) == {b"a": 25}
+    monkeypatch.setattr(vectors, "Vectors", plain.Vectors)
+    words = "FT.CREATE k SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2"
+    assert node.call(*words.split()).endswith("need numpy: pip install 'clustrio[search]'")
+
+
 # --- FT.HYBRID -----------------------------------------------------------------------------------
 
 
@@ -156,21 +168,3 @@ def test_the_nearest_of_many_are_the_first_of_all(metric: str, seed: int) -> Non
     query = packed(0.3, -1)
     first = [*distances(node, "*=>[KNN 1000 @v $q AS d]", query).values()][:2]
     assert [*distances(node, "*=>[KNN 2 @v $q AS d]", query).values()] == first
-
-
-def test_documents_that_go_during_a_comparison_stay_in_its_result(
-    monkeypatch: pytest.MonkeyPatch,
-) -> None:
-    """The query counts them, to see whether it has to compare again."""
-    words = b"SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2".split()
-    column = VectorColumn(read_schema(words).fields[0])
-    column.add({number: packed(number, 0) for number in range(1, 10)})
-    find = Comparison._candidates
-
-    def find_and_remove(*arguments: Any) -> Any:
-        chosen = find(*arguments)
-        column.remove(1)
-        return chosen
-
-    monkeypatch.setattr(Comparison, "_candidates", find_and_remove)
-    assert [*column.compare(packed(0, 0), None).nearest(2, 100)] == [1, 2]
