@@ -49,8 +49,8 @@ class Column(Protocol):
     def add(self, documents: Mapping[int, Any]) -> None:
         """Add documents, in the order of their numbers."""
 
-    def remove(self, number: int) -> None:
-        """Remove a document, if it is there."""
+    def remove(self, documents: Sequence[int]) -> None:
+        """Remove those of the documents that are there."""
 
     @property
     def documents(self) -> Set[int]:
@@ -142,21 +142,29 @@ class TextColumn:
         self._word_count += sum(map(len, documents.values()))
         self.record_count += sum(map(len, map(set, documents.values())))
 
-    def remove(self, number: int) -> None:
-        words = self._words.pop(number, "").split(_END)[:-1]
-        self._word_count -= len(words)
-        self.record_count -= len({*words})
-        for word in filter(self.postings.__contains__, words):
-            numbers, counts = self.postings[word], self._counts.get(word)
-            if counts is not None and counts.pop(number, 0):
-                self._counted -= 1
-            # To look for it in a long list would take long.
-            gone = self._gone[word] = self._gone.get(word, 0) + 1
-            if 2 * gone > len(numbers):
-                numbers[:] = filter(self._words.__contains__, numbers)
-                del self._gone[word]
-                if not (numbers or counts):
-                    self._forget(word)
+    def remove(self, documents: Sequence[int]) -> None:
+        texts, postings, counted = self._words, self.postings, self._counts
+        all_words: list[str] = []
+        for number in documents:
+            words = texts.pop(number, "").split(_END)[:-1]
+            all_words += words
+            different = {*words}
+            self.record_count -= len(different)
+            for word in counted.keys() & different if counted else ():
+                if counted[word].pop(number, 0):
+                    self._counted -= 1
+        self._word_count -= len(all_words)
+        gone = self._gone
+        for word, count in Counter(all_words).items():
+            numbers = postings[word]
+            # To look for them in a long list would take long.
+            count += gone.pop(word, 0)
+            if 2 * count <= len(numbers):
+                gone[word] = count
+                continue
+            numbers[:] = filter(texts.__contains__, numbers)
+            if not (numbers or counted.get(word)):
+                self._forget(word)
 
     def _forget(self, word: str) -> None:
         del self.postings[word]
@@ -264,15 +272,15 @@ class TagColumn:
             for tag in tags:
                 (postings.get(tag) or postings.setdefault(tag, set())).add(number)
 
-    def remove(self, number: int) -> None:
-        tags = self._tags.pop(number, ())
-        self.record_count -= len(tags)
-        for tag in tags:
-            posting = self.postings.get(tag)
-            if posting is not None:
-                posting.discard(number)
-                if not posting:
-                    del self.postings[tag]
+    def remove(self, documents: Sequence[int]) -> None:
+        postings = self.postings
+        for number in documents:
+            tags = self._tags.pop(number, ())
+            self.record_count -= len(tags)
+            for tag in tags if self.field.is_indexed else ():
+                postings[tag].remove(number)
+                if not postings[tag]:
+                    del postings[tag]
 
 
 class SortedNumbers:
@@ -366,10 +374,11 @@ class NumberColumn:
         if self.field.is_indexed:
             self.sorted.add(documents)
 
-    def remove(self, number: int) -> None:
-        values = self.numbers.pop(number, ())
-        for each in values if self.field.is_indexed else ():
-            self.sorted.remove(each, number)
+    def remove(self, documents: Sequence[int]) -> None:
+        for number in documents:
+            values = self.numbers.pop(number, ())
+            for each in values if self.field.is_indexed else ():
+                self.sorted.remove(each, number)
 
 
 class PositionColumn:
@@ -403,6 +412,7 @@ class PositionColumn:
         self.positions.update(documents)
         self.latitudes.add({number: self._indexed(each) for number, each in documents.items()})
 
-    def remove(self, number: int) -> None:
-        for latitude in self._indexed(self.positions.pop(number, ())):
-            self.latitudes.remove(latitude, number)
+    def remove(self, documents: Sequence[int]) -> None:
+        for number in documents:
+            for latitude in self._indexed(self.positions.pop(number, ())):
+                self.latitudes.remove(latitude, number)

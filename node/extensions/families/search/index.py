@@ -17,8 +17,8 @@ from .words import bytes_of, shown
 
 #: The measured cost of a document with a short key, without its fields.
 _DOCUMENT_BYTES: Final = 220
-#: Up to so many values are added together, unless a query comes first. That is faster than adding
-#: each between two requests, and a key that changes often is added once.
+#: Up to so many changes are made together, unless a query comes first. That is faster than making
+#: each between two requests, and a key that changes often is indexed once.
 _FRESH_MAX: Final = 64
 #: How long that may take, roughly.
 _FRESH_NS: Final = 800_000
@@ -85,32 +85,37 @@ class Index:
             column.clear()
 
     def update(self, values: Mapping[bytes, Any], timer: Callable[[], int]) -> None:
-        """Keys have changed; None: it is gone. Their new values count after `catch_up`."""
-        self._timer = timer
-        for key in self.numbers.keys() & values.keys():
-            number = self.numbers.pop(key)
-            self.version += 1
-            del self.keys[number]
-            self.total_length -= self.lengths.pop(number)
-            for column in self.columns.values():
-                column.remove(number)
+        """Keys have changed; None: it is gone. That counts after `catch_up`."""
+        self._timer, fresh = timer, self._fresh
         # Documents are numbered in the order of their last changes.
-        for key in self._fresh.keys() & values.keys():
-            del self._fresh[key]
-        self._fresh.update(values)
-        if len(self._fresh) >= self._fresh_max:
+        for key in fresh.keys() & values.keys():
+            del fresh[key]
+        fresh.update(values)
+        if len(fresh) >= self._fresh_max:
             self.catch_up()
 
     def catch_up(self) -> None:
-        """Add the values that `update` has got."""
+        """Replace the documents of the keys that `update` has got."""
         if not self._fresh:
             return
         started_ns, fresh, self._fresh = self._timer(), self._fresh, {}
+        self._remove(fresh)
         self._add(fresh)
         taken_ns = max(1, self._timer() - started_ns)
         self.updates.add(taken_ns, len(fresh))
-        # Their memory is not counted yet, so they must be a small part of all.
+        # What they do to the memory is not counted yet, so they must be a small part of all.
         self._fresh_max = min(_FRESH_MAX, len(fresh) * _FRESH_NS // taken_ns, len(self.keys) // 16)
+
+    def _remove(self, keys: Iterable[bytes]) -> None:
+        numbers = [*map(self.numbers.pop, [*filter(self.numbers.__contains__, keys)])]
+        if not numbers:
+            return
+        self.version += 1
+        for number in numbers:
+            del self.keys[number]
+        self.total_length -= sum(map(self.lengths.pop, numbers))
+        for column in self.columns.values():
+            column.remove(numbers)
 
     def _add(self, values: Mapping[bytes, Any]) -> None:
         """Add all documents among these values, column by column, which saves most calls."""

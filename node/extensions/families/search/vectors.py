@@ -67,10 +67,9 @@ class VectorColumn:
         places = map(self._rows.add, documents, documents.values())
         self._places.update(zip(documents, places, strict=True))
 
-    def remove(self, number: int) -> None:
-        place = self._places.pop(number, None)
-        if place is not None:
-            self._rows.remove(place)
+    def remove(self, documents: Sequence[int]) -> None:
+        for number in filter(self._places.__contains__, documents):
+            self._rows.remove(self._places.pop(number))
 
     # --- queries ---------------------------------------------------------------------------------
 

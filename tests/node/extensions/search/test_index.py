@@ -190,8 +190,9 @@ def test_words_are_counted_whenever_a_query_asks(
     for number in range(1, 2000):
         texts[number] = random.choices("abcdefghij", range(1, 11), k=random.randrange(6))
         column.add({number: texts[number]})
-        for old in random.sample([*texts], min(len(texts), random.choice((0, 0, 0, 1, 5)))):
-            column.remove(old)
+        gone = random.sample([*texts], min(len(texts), random.choice((0, 0, 0, 1, 5))))
+        column.remove(gone)
+        for old in gone:
             del texts[old]
         word = random.choice("abcdefghij")
         if random.random() < 0.1:
