@@ -14,7 +14,7 @@ A node loads a file with the directive `extension shop.py`. The page "Your first
 documentation begins here; `node/extensions/README.md` has all the details.
 """
 
-from ..node.core import HashValue, Vectors, add_bits, has_bits, hash32, hash64
+from ..node.core import HashValue, Vectors, add_bits, compare_rows_with, has_bits, hash32, hash64
 from ..node.core import float_of as parse_float
 from ..node.errors import wrong_arity
 from ..node.extensions.execution import Call, Error, Key, PartialError
@@ -70,6 +70,7 @@ __all__ = [
     "add_bits",
     "check_memory",
     "command",
+    "compare_rows_with",
     "compile_glob",
     "delete_keys",
     "expired_of",

@@ -19,7 +19,7 @@ from .plain_snapshot import checksum, decode_listpack, decode_texts, encode_elem
 from .plain_store import Removed, Store
 from .plain_stream_groups import Consumer, ConsumerGroup
 from .plain_streams import StreamValue
-from .plain_vectors import Vectors
+from .plain_vectors import Vectors, compare_rows_with
 from .plain_zsets import ZSetValue, load_scores, save_scores
 from .state import Budget, Limits, Moment, Signals, Statistics
 from .vocabulary import CoreCommand, in_core
@@ -50,6 +50,7 @@ __all__ = [
     "add_bits",
     "add_listpack",
     "checksum",
+    "compare_rows_with",
     "count_registers",
     "decode_listpack",
     "decode_texts",

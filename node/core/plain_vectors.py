@@ -106,3 +106,24 @@ class Vectors:
             return 1 - self._numpy.einsum("ij,j->i", vectors, query)
         differences = vectors - query
         return self._numpy.einsum("ij,ij->i", differences, differences)
+
+
+def compare_rows_with(rows: Any, row: bytes, *, are_bits: bool) -> bytes:
+    """A float for each row in a buffer, in any thread: its scalar product with another row.
+
+    The numbers are signed bytes. For rows of bits, it is the number of those that differ.
+    """
+    numpy = import_module("numpy")
+    if not row or (are_bits and len(row) % 8):
+        raise ValueError("these rows have another length")
+    matrix, query = numpy.frombuffer(rows, "b").reshape(-1, len(row)), numpy.frombuffer(row, "b")
+    counts = numpy.array([byte.bit_count() for byte in range(256)], "B")
+    results = numpy.empty(len(matrix), "f")
+    step = 1 + _BLOCK_BYTES // len(row)
+    for start in range(0, len(matrix), step):
+        some = matrix[start : start + step]
+        if are_bits:
+            results[start : start + step] = counts[some ^ query].sum(axis=1, dtype="i")
+        else:
+            results[start : start + step] = numpy.einsum("ij,j->i", some, query, dtype="d")
+    return bytes(results.data)

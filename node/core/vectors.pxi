@@ -2,6 +2,7 @@
 
 from libc.float cimport DBL_MIN, FLT_MIN
 from libc.math cimport INFINITY, NAN, ldexp, sqrt
+from libc.stdint cimport int8_t
 from libc.stdlib cimport qsort
 
 cdef extern from * nogil:
@@ -14,6 +15,14 @@ cdef extern from * nogil:
     ctypedef double Doubles "two_doubles"
     # For what is read only once, and should not push the data of the loop out of the caches.
     void prefetch_once(const void *at)
+    int bits_set "__builtin_popcountll" (unsigned long long word)
+
+cdef extern from "Python.h":
+    ctypedef struct View "Py_buffer":
+        void *at "buf"
+        Py_ssize_t size "len"
+    int open_view "PyObject_GetBuffer" (object value, View *view, int flags) except -1
+    void close_view "PyBuffer_Release" (View *view)
 
 # As many numbers as each processor can multiply at once.
 ctypedef fused Lanes:
@@ -247,3 +256,60 @@ cdef class Vectors:
                 near.size += 1
                 if near.size == near.room:
                     keep_nearest(near)
+
+
+# --- vectors with a byte or a bit for each number -------------------------------------------------
+
+cdef inline int32_t product_of_part(
+        const int8_t *one, const int8_t *other, int size) noexcept nogil:
+    """If the size is a constant, the compiler multiplies many numbers at once."""
+    cdef int32_t total = 0
+    cdef int index
+    for index in range(size):
+        total += one[index] * other[index]
+    return total
+
+
+cdef inline int64_t product_of_bytes(
+        const int8_t *one, const int8_t *other, size_t size) noexcept nogil:
+    cdef int64_t total = 0
+    cdef size_t done = 0
+    while done + 64 <= size:
+        total += product_of_part(one + done, other + done, 64)
+        done += 64
+    return total + product_of_part(one + done, other + done, size - done)
+
+
+cdef inline int64_t different_bits(
+        const int8_t *one, const int8_t *other, size_t size) noexcept nogil:
+    cdef uint64_t first, second
+    cdef int64_t total = 0
+    cdef size_t index
+    for index in range(size // 8):
+        memcpy(&first, one + 8 * index, 8)
+        memcpy(&second, other + 8 * index, 8)
+        total += bits_set(first ^ second)
+    return total
+
+
+def compare_rows_with(rows, bytes row not None, *, bint are_bits):
+    cdef View view
+    cdef size_t size = len(row), index
+    cdef const int8_t *query = <const int8_t *>PyBytes_AS_STRING(row)
+    cdef const int8_t *at
+    cdef float *results
+    open_view(rows, &view, 0)
+    try:
+        if not size or view.size % size or (are_bits and size % 8):
+            raise ValueError("these rows have another length")
+        result = PyBytes_FromStringAndSize(NULL, view.size // size * sizeof(float))
+        at, results = <const int8_t *>view.at, <float *>PyBytes_AS_STRING(result)
+        with nogil:
+            for index in range(view.size // size):
+                results[index] = (
+                    different_bits(at, query, size) if are_bits
+                    else product_of_bytes(at, query, size))
+                at += size
+        return result
+    finally:
+        close_view(&view)

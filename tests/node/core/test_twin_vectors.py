@@ -4,6 +4,7 @@ import struct
 from array import array
 from concurrent.futures import ThreadPoolExecutor
 from math import inf, nan
+from operator import mul
 from random import Random
 from typing import Any
 
@@ -91,6 +92,22 @@ def test_wrong_sizes_and_places_do_no_harm(core: Any) -> None:
         rows.remove(0)
     places = array("I", [1, 2**32 - 1, rows.add(1, query), 2**20]).tobytes()
     assert rows.nearest(query, places, 1, None, inf) == {1: 0}
+
+
+@pytest.mark.parametrize("size", [8, 64, 72, 200, 4096])
+def test_rows_of_bytes_and_bits(core: Any, size: int, seed: int) -> None:
+    random = Random(seed)
+    rows = [b"\x80" * size, *(random.randbytes(size) for _ in range(70))]
+    for row in rows[:2]:
+        products = [sum(map(mul, array("b", each), array("b", row))) for each in rows]
+        bits = [(int.from_bytes(each) ^ int.from_bytes(row)).bit_count() for each in rows]
+        for are_bits, expected in ((False, products), (True, bits)):
+            found = core.compare_rows_with(b"".join(rows), row, are_bits=are_bits)
+            assert found == array("f", expected).tobytes()
+    assert core.compare_rows_with(b"", rows[0], are_bits=False) == b""
+    for data, row, are_bits in ((b"abc", b"ab", False), (b"a", b"", False), (b"a", b"a", True)):
+        with pytest.raises(ValueError, match=r"length|size"):
+            core.compare_rows_with(data, row, are_bits=are_bits)
 
 
 def test_rows_can_change_during_a_search(core: Any) -> None:

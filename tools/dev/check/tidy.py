@@ -93,6 +93,8 @@ _MACHINE_PATH: Final = re.compile(r"(?<![\w.:/])/(?:work|home|root|Users)/\w")
 #: The functions with which tests wait for other processes.
 _WAITING_FILE: Final = "tests/support/waiting.py"
 _WORD: Final = re.compile(r"[^\W\d]\w*")
+#: How Cython says what a member of a structure is called in C.
+_NAME_IN_C: Final = re.compile(r'(?<=\w) "\w+"$')
 #: The indentation and the name of a function; of a class, a structure or a constant.
 _FUNCTION: Final = re.compile(
     r"( *)(?:(?:async )?def|cdef(?! class)|(?:local )?function)\b[^=(]*?(\w+)\("
@@ -300,7 +302,7 @@ def banned_names(source: Source) -> Iterator[Violation]:
         names += [
             (number, name)
             for number, line in enumerate(source.text.splitlines(), 1)
-            for name in _WORD.findall(line)
+            for name in _WORD.findall(_NAME_IN_C.sub("", line))
         ]
     for line, name in names:
         for word in _words(name):

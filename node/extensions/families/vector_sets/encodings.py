@@ -3,11 +3,10 @@
 The bytes are those that Redis stores, so that similarities are equal, too.
 """
 
-from functools import cache
 from importlib import import_module
 from typing import Any, Final
 
-from .....extension import Error
+from .....extension import Error, compare_rows_with
 
 
 def _numpy() -> Any:
@@ -29,12 +28,6 @@ def need_numpy() -> None:
         raise Error("vector sets need numpy on each node: pip install 'clustrio[vectors]'")
 
 
-@cache
-def _bits_set() -> Any:
-    """How many bits each byte has."""
-    return np.unpackbits(np.arange(256, dtype="u1")[:, None], axis=1).sum(axis=1, dtype="u1")
-
-
 class Exact:
     """NOQUANT: numbers with 32 bits."""
 
@@ -54,7 +47,8 @@ class Exact:
 
     def products(self, rows: Any, row: Any, dimensions: int) -> Any:
         """The scalar product of each row with another one, except for their scales."""
-        return self.decode(rows, dimensions) @ self.decode(row[None], dimensions)[0]
+        # A product of matrices would start threads of its own, which compete with the loop.
+        return np.einsum("ij,j->i", rows, row)
 
     def scale(self, greatest: Any, dimensions: int) -> Any:
         """What makes the length of decoded vectors 1."""
@@ -81,6 +75,9 @@ class Bytes(Exact):
 
     def decode(self, rows: Any, dimensions: int) -> Any:
         return rows.astype("f4")
+
+    def products(self, rows: Any, row: Any, dimensions: int) -> Any:
+        return np.frombuffer(compare_rows_with(rows, row.tobytes(), are_bits=False), "f4")
 
     def scale(self, greatest: Any, dimensions: int) -> Any:
         return greatest / np.float32(_HIGHEST)
@@ -109,7 +106,8 @@ class Bits(Exact):
 
     def products(self, rows: Any, row: Any, dimensions: int) -> Any:
         # Each bit that differs counts -1 instead of 1.
-        return dimensions - 2 * _bits_set()[rows ^ row].sum(axis=1, dtype="i4")
+        different = np.frombuffer(compare_rows_with(rows, row.tobytes(), are_bits=True), "f4")
+        return dimensions - 2 * different.astype("f8")
 
     def scale(self, greatest: Any, dimensions: int) -> Any:
         return np.float64(dimensions**-0.5)

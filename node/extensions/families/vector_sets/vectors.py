@@ -13,8 +13,6 @@ from typing import Any, Final
 from .....extension import Error, Value, check_memory, parse_float, parse_integer
 from .encodings import BY_CODE, Exact, need_numpy, np
 
-#: Rows that are decoded at once, so that they fit into the processor's cache.
-_PORTION: Final = 2048
 #: Numbers in the matrix that reduces dimensions: 64 MB.
 _PROJECTION_MAX: Final = 1 << 24
 #: Objects, list and dictionary for an element, besides its vector and texts.
@@ -301,10 +299,7 @@ class Snapshot:
     def _compare(self, rows: Any, greatest: Any, vector: Any) -> Any:
         dimensions, encoding = self._found.dimensions, self._found.encoding
         row, own_greatest, _ = _encode(encoding, vector)
-        products = np.empty(len(rows), "f4")
-        for start in range(0, len(rows), _PORTION):
-            part = slice(start, start + _PORTION)
-            products[part] = encoding.products(rows[part], row, dimensions)
+        products = encoding.products(rows, row, dimensions)
         scales = encoding.scale(greatest, dimensions) * encoding.scale(own_greatest, dimensions)
         cosines = (products * scales).astype("f4")
         return 1 - np.clip(1 - cosines, 0, 2).astype("f8") / 2
