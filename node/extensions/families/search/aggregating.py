@@ -2,6 +2,7 @@
 
 from collections import deque
 from collections.abc import Callable, Sequence
+from operator import itemgetter
 from typing import Any, Final
 
 from .....extension import command
@@ -105,7 +106,11 @@ def aggregate_reply(
     name: bytes, plan: Plan, answers: Sequence[Any], warnings: list[str]
 ) -> Waiting[Any]:
     """What the client gets."""
-    total, rows = yield from plan.run([row[FIELDS] for row in rows_of(answers)[1]])
+    rows, scorer = [row[FIELDS] for row in rows_of(answers)[1]], plan.request.scorer
+    if scorer.is_relative and plan.request.has_scores:
+        unit = scorer.unit((yield from mapped(rows, itemgetter(SCORE_NAME))))
+        rows = yield from mapped(rows, lambda row: row | {SCORE_NAME: row[SCORE_NAME] / unit})
+    total, rows = yield from plan.run(rows)
     rows = yield from mapped(rows, shown_row)
     if plan.paging is None:
         return rows_reply(total, rows, warnings)

@@ -170,12 +170,13 @@ def _combined(hybrid: Hybrid, answers: Sequence[Any]) -> list[Row]:
     scores: dict[bytes, float] = {}
     for side in range(2):
         _, found = rows_of([answer[side] for answer in answers])
+        unit = 1 if side else hybrid.plan.request.scorer.unit(each[SCORE] for each in found)
         for place, each in enumerate(found):
-            key = each[KEY]
+            key, score = each[KEY], each[SCORE] / unit
             row = rows.setdefault(key, each[FIELDS])
-            scores[key] = scores.get(key, 0.0) + hybrid.share(side, place, each[SCORE])
+            scores[key] = scores.get(key, 0.0) + hybrid.share(side, place, score)
             if (name := hybrid.names[side]) is not None:
-                row[name] = each[SCORE]
+                row[name] = score
     plan, name = hybrid.plan, hybrid.names[2]
     for key, row in rows.items():
         if not plan.has_load:

@@ -1,6 +1,6 @@
 """How well a document fits a word: the formulas after SCORER."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from math import floor, log, log2, tanh
 from typing import Final
 
@@ -27,6 +27,12 @@ class Scorer:
     finish: Callable[[float], float] | None = None
     #: Of alternatives, only the best one counts.
     picks_best: bool = False
+    #: Clients get shares of the best score of all shards.
+    is_relative: bool = False
+
+    def unit(self, scores: Iterable[float]) -> float:
+        """What scores are divided by, if the best one is among these."""
+        return (max(scores, default=0) or 1) if self.is_relative else 1
 
 
 def _bm25(index: Index, found: int) -> Formula:
@@ -63,6 +69,7 @@ DEFAULT_SCORER: Final = Scorer(_bm25)
 _SCORERS: Final[Mapping[bytes, Scorer]] = {
     b"BM25STD": DEFAULT_SCORER,
     b"BM25STD.TANH": Scorer(_bm25, lambda score: tanh(score / 4)),
+    b"BM25STD.NORM": Scorer(_bm25, is_relative=True),
     b"BM25": Scorer(_old_bm25),
     b"TFIDF": Scorer(_by_peak),
     b"TFIDF.DOCNORM": Scorer(_by_length),

@@ -21,7 +21,7 @@ KEY, DISTANCE, FIELDS, SCORE, ORDER = range(5)
 
 
 def _read(index: Index, words: Sequence[bytes]) -> Waiting[list[Any]]:
-    """The number of documents, K of a KNN query or -1, and the best rows."""
+    """The number of documents, K of a KNN query or -1, the best rows, and the best score."""
     request = read_request(words)
     finder = Finder(index, request)
     search, nearest = finder.search, finder.nearest
@@ -33,6 +33,14 @@ def _read(index: Index, words: Sequence[bytes]) -> Waiting[list[Any]]:
         return map(_order_of(search, name), numbers)
 
     count = -1 if nearest is None or nearest.count is None else nearest.count
+    best_score = 0.0
+    if request.scorer.is_relative and request.has_scores and request.sorted_by and count < 0:
+        # In this order, the rows may not contain it.
+        other = Finder(index, request)
+        _, first = yield from other.best(
+            lambda n: other.scores_of(n).values(), 1, is_descending=True
+        )
+        best_score = first[0][1] if first else 0.0
     wanted = count if count >= 0 else request.count and request.offset + request.count
     total, chosen = yield from finder.best(order, wanted, is_descending=_descends(request, count))
     scores = finder.scores_of([number for number, _ in chosen]) if request.has_scores else {}
@@ -44,7 +52,7 @@ def _read(index: Index, words: Sequence[bytes]) -> Waiting[list[Any]]:
     for place, (number, value) in enumerate(chosen):
         fields = read(number) if place >= skipped else None
         rows.append([index.keys[number], distances.get(number), fields, scores.get(number), value])
-    return [total, count, rows]
+    return [total, count, rows, best_score]
 
 
 READERS[b"SEARCH"] = _read
@@ -112,7 +120,7 @@ def _fields_reader(search: Search, request: Request) -> Callable[[int], list[byt
 
 def rows_of(answers: Sequence[Any]) -> tuple[int, list[Any]]:
     """The number of documents and the rows of all nodes; of a KNN query, only the nearest ones."""
-    total, nearest_count, rows = answers[0]
+    total, nearest_count, rows, *_ = answers[0]
     if len(answers) == 1:
         return total, rows
     # While a key moves, two nodes may have it.
@@ -129,7 +137,11 @@ def search_reply(request: Request, answers: Sequence[Any], warnings: list[str]) 
     total, rows = rows_of(answers)
     if len(answers) > 1:
         rows = in_order(rows, itemgetter(ORDER), _descends(request, answers[0][1]))
+    scores = chain((row[SCORE] or 0 for row in rows), (answer[3] for answer in answers))
+    unit = request.scorer.unit(scores)
     rows = rows[request.offset : request.offset + request.count]
+    for row in rows if request.has_scores else ():
+        row[SCORE] /= unit
     if protocol() > 2:
         return results_map(total, [_as_map(row, request) for row in rows], warnings)
     reply: list[Any] = [total]

@@ -103,7 +103,7 @@ def _assert_index_equals_scan(node: Node) -> None:
 
     def indexed(query: str) -> set[bytes]:
         words = (query, "PARAMS", 2, "q", bytes(4), "NOCONTENT", *_ALL)
-        *_, (total, _, rows) = _ask(node, "_FT.READ", "SEARCH", "i", *words)
+        *_, (total, _, rows, _) = _ask(node, "_FT.READ", "SEARCH", "i", *words)
         assert total == len(rows)
         return {row[0] for row in rows}
 

@@ -86,6 +86,22 @@ def test_only_the_nearest_of_all_count() -> None:
         assert reply == [4, b"0:0", b"0:1", b"0:2", b"1:0"]
 
 
+def test_relative_scores_are_shares_of_the_best_one_of_all(shards: list[Shard]) -> None:
+    shards[1].ask("HSET", "best", "t", "word word", "n", 99)
+
+    def scores(scorer: str, *options: Word) -> list[float]:
+        words = ("word", "NOCONTENT", "WITHSCORES", "SCORER", scorer, *options)
+        return [*map(float, shards[0].ask("FT.SEARCH", "i", *words)[2::2])]
+
+    best = scores("BM25STD")[0]
+    pages: list[tuple[Word, ...]] = [(), ("LIMIT", 1, 20), ("SORTBY", "n", "LIMIT", 0, 2)]
+    for options in pages:
+        assert scores("BM25STD.NORM", *options) == [n / best for n in scores("BM25STD", *options)]
+    steps = ("ADDSCORES", "SCORER", "BM25STD.NORM", "SORTBY", 2, "@__score", "DESC")
+    _, first, second, *_ = shards[2].ask("FT.AGGREGATE", "i", "word", *steps)
+    assert [float(first[1]), float(second[1])] == pytest.approx(scores("BM25STD.NORM")[:2])
+
+
 def test_a_shard_that_does_not_answer_is_named(shards: list[Shard]) -> None:
     shards[2].is_down = True
     assert "from node 3" in shards[0].ask("FT.SEARCH", "i", "word")

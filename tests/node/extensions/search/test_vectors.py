@@ -120,12 +120,12 @@ def test_only_the_plain_core_needs_numpy(monkeypatch: pytest.MonkeyPatch) -> Non
 # --- FT.HYBRID -----------------------------------------------------------------------------------
 
 
-def hybrid(words: str) -> Any:
+def hybrid(words: str, scorer: str = "DISMAX") -> Any:
     node = with_vectors()
     for number, text in enumerate(("pie", "apple pie", "apple apple")):
         node.call("HSET", number, "t", text, "n", number, "v", packed(number, 0))
     node.call("HELLO", 3)
-    start = ("FT.HYBRID", "i", "SEARCH", "apple", "SCORER", "DISMAX", "VSIM", "@v", "$q")
+    start = ("FT.HYBRID", "i", "SEARCH", "apple", "SCORER", scorer, "VSIM", "@v", "$q")
     reply = node.call(*start, *words.split(), "PARAMS", 2, "q", packed(0, 0))
     if isinstance(reply, Failure):
         return reply
@@ -147,6 +147,10 @@ def hybrid(words: str) -> Any:
 )
 def test_texts_and_vectors_are_combined(words: str, expected: str) -> None:
     assert hybrid(words) == expected
+
+
+def test_the_best_text_can_have_the_score_1() -> None:
+    assert hybrid("COMBINE LINEAR 4 ALPHA 3 BETA 0 LIMIT 0 1", "BM25STD.NORM") == "2=3"
 
 
 def test_the_length_of_a_vector_does_not_matter_for_its_angle() -> None:
