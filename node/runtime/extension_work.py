@@ -13,6 +13,7 @@ import trio
 
 from ...slots.address import Address
 from ..client.channel import Reply
+from ..dispatch.acl.accounts import Accounts
 from ..dispatch.session import Session
 from ..errors import CommandError
 from ..extensions.execution import CallError, Error
@@ -115,7 +116,8 @@ class ExtensionWork:
         """The replies of all primaries; raises Error if one has none."""
         inner = InnerLink(self._plane, session.address, session.local_address)
         try:
-            inner.speak_for(session, protocol=3)
+            # The client's command has passed its checks. Other nodes don't know its rights, either.
+            inner.speak_for(session, protocol=3, account=self._machine.parts[Accounts].node)
             command = [
                 word if isinstance(word, bytes) else str(word).encode() for word in question.words
             ]

@@ -9,6 +9,7 @@ from collections.abc import Sequence
 import trio
 
 from ..client.channel import Answer, Channel, Command, Reply
+from ..dispatch.acl.users import User
 from ..dispatch.checks import KnowsCluster
 from ..dispatch.session import FORWARDER_NAME, Session
 from .dataplane import DataPlane
@@ -62,10 +63,12 @@ class InnerLink:
         """Whether the link can still be used."""
         return not self._buffer.is_closed
 
-    def speak_for(self, client: Session, protocol: int | None = None) -> None:
-        """Continue with the rights of a client. WAIT also waits for its writes."""
+    def speak_for(
+        self, client: Session, protocol: int | None = None, account: User | None = None
+    ) -> None:
+        """Continue with the rights of a client, or others. WAIT also waits for its writes."""
         own = self._session
-        own.account, own.authenticated = client.account, client.authenticated
+        own.account, own.authenticated = account or client.account, client.authenticated
         own.name, own.db = FORWARDER_NAME, client.db
         own.start(KnowsCluster())
         own.uses_tls = own.kernel.config.tls_cluster

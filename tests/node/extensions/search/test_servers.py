@@ -43,6 +43,24 @@ def test_any_node_finds_the_documents_of_all() -> None:
         wait_for(lambda: [node.call("DBSIZE") for node in cluster.nodes] == [0] * 4)
 
 
+def test_the_right_to_a_command_is_enough_in_a_cluster() -> None:
+    timeout_ms = int(1000 * PATIENCE_S)
+    with LocalCluster(2, 0, mode=PROCESSES, relayed=False, node_timeout_ms=timeout_ms) as cluster:
+        node, client = cluster.nodes[0], cluster.client()
+        for key in ("a", "b"):
+            client.hset(key, "t", "word")
+        rules = ("~*", "+ft.create", "+ft.search", "+ts.queryindex")
+        node.call("ACL", "SETUSER", "ann", "on", "nopass", *rules)
+        with closing(Caller(node.port, PATIENCE_S)) as ann:
+            ann.call("AUTH", "ann", "")
+            assert ann.call("FT.CREATE", "i", "SCHEMA", "t", "TEXT") == b"OK"
+            assert ann.call("FT.SEARCH", "i", "word", "NOCONTENT") == [2, b"a", b"b"]
+            assert ann.call("TS.QUERYINDEX", "a=b") == []
+            node.call("ACL", "SETUSER", "ann", "resetkeys", "~a")
+            with pytest.raises(CallError, match="NOPERM"):
+                ann.call("FT.SEARCH", "i", "word")
+
+
 def test_a_search_without_a_shard_is_an_error_or_has_a_warning() -> None:
     timeout_ms = int(1000 * PATIENCE_S)
     with LocalCluster(2, 0, mode=PROCESSES, relayed=False, node_timeout_ms=timeout_ms) as cluster:
