@@ -287,6 +287,7 @@ def _categories(group: str, flags: Flag, extra: str, *, bare: bool) -> tuple[str
     if Flag.BLOCKING in flags:
         names.add("blocking")
     names.add("fast" if Flag.FAST in flags else "slow")
+    names = {name for name in names if name[0] != "-" and f"-{name}" not in names}
     unknown = names.difference(ACL_CATEGORIES)
     assert not unknown, unknown
     return tuple(category for category in ACL_CATEGORIES if category in names)
@@ -357,8 +358,9 @@ def command(
     followed by the arguments in the notation of `argument_syntax`. The `arity` follows from them,
     and must only be given if the alternatives of a choice differ in length. A subcommand has the
     `group` of its container. The core runs `at_once` first, and needs the function only if it fails
-    or replies nothing. `categories` names more ACL categories, besides those that the group and the
-    flags imply; a `bare` command has none from its group. Another `table` is for other servers.
+    or replies nothing. `categories` adds ACL categories to those that the group and the flags
+    imply, or removes one (`-read`); a `bare` command has none from its group. Another `table` is
+    for other servers.
     """
 
     def declare(function: DeclaredFunction) -> DeclaredFunction:

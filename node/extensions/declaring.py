@@ -114,15 +114,15 @@ def _register(declaration: Declaration, run: DeclaredFunction) -> None:
     category = _CATEGORIES.get(prefix, prefix) if dot else _CATEGORIES.get(family, "")
     if category:
         registry.add_category(category)
-    run.__doc__ = declaration.summary
+    run.__doc__, words = declaration.summary, declaration.flags.split()
     registry.since("1.0.0", declaration.complexity)(run)
     registry.command(
         declaration.syntax,
-        declaration.flags,
+        " ".join(word for word in words if "@" not in word),
         declaration.key_specs(),
         group=GROUP,
         arity=declaration.arity,
-        categories=category,
+        categories=" ".join([category, *(word.replace("@", "") for word in words if "@" in word)]),
     )(run)
 
 

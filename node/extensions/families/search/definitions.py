@@ -98,7 +98,7 @@ def _create(words: Sequence[bytes]) -> Waiting[bool]:
 @command(
     "FT.CREATE index [ON type:oneof(HASH|JSON)] [PREFIX count:integer prefix...] "
     "SCHEMA (field type:string)...",
-    "write denyoom",
+    "write denyoom -@write",
 )
 def create(name: bytes, *words: bytes):  # type: ignore[no-untyped-def]
     """Create an index of hashes or JSON documents."""
@@ -144,7 +144,7 @@ def _drop(words: Sequence[bytes]) -> Waiting[bool]:
     return True
 
 
-@command("FT.DROPINDEX index [DD]", "write")
+@command("FT.DROPINDEX index [DD]", "write @dangerous")
 def drop(name: bytes, has_documents: bool = False):  # type: ignore[no-untyped-def]
     """Delete an index; with DD, its keys, too."""
     answers = yield from read_everywhere(b"COUNT", name, missing=_UNKNOWN)
@@ -183,7 +183,9 @@ def _alter(words: Sequence[bytes]) -> Waiting[bool]:
     return True
 
 
-@command("FT.ALTER index [SKIPINITIALSCAN] SCHEMA ADD (field type:string)...", "write denyoom")
+@command(
+    "FT.ALTER index [SKIPINITIALSCAN] SCHEMA ADD (field type:string)...", "write denyoom -@write"
+)
 def alter(name: bytes, *words: bytes):  # type: ignore[no-untyped-def]
     """Add fields to an index."""
     rest = Words(words)
@@ -226,7 +228,7 @@ def _delete_alias(words: Sequence[bytes]) -> Waiting[bool]:
     return True
 
 
-@command("FT.ALIASADD alias index", "write denyoom")
+@command("FT.ALIASADD alias index", "write denyoom -@write")
 def add_alias(alias: bytes, name: bytes):  # type: ignore[no-untyped-def]
     """Give an index another name."""
     yield from agree_on(Shards(), alias)
@@ -235,7 +237,7 @@ def add_alias(alias: bytes, name: bytes):  # type: ignore[no-untyped-def]
     return (yield from update_alias(alias, name))
 
 
-@command("FT.ALIASUPDATE alias index", "write denyoom")
+@command("FT.ALIASUPDATE alias index", "write denyoom -@write")
 def update_alias(alias: bytes, name: bytes):  # type: ignore[no-untyped-def]
     """Give an index another name, which may have been that of a different one."""
     _, name, *_ = (yield from read_everywhere(b"COUNT", name))[0][0]
@@ -243,7 +245,7 @@ def update_alias(alias: bytes, name: bytes):  # type: ignore[no-untyped-def]
     return OK
 
 
-@command("FT.ALIASDEL alias", "write")
+@command("FT.ALIASDEL alias", "write -@write")
 def delete_alias(alias: bytes):  # type: ignore[no-untyped-def]
     """Delete another name of an index."""
     if not (yield from change(b"UNALIAS", _ANY, alias)):
@@ -266,7 +268,7 @@ CHANGERS.update(
 # --- descriptions --------------------------------------------------------------------------------
 
 
-@command("FT._LIST", "readonly")
+@command("FT._LIST", "readonly -@read @admin")
 def names():  # type: ignore[no-untyped-def]
     """Return the names of all indexes."""
     found = yield from all_names()
@@ -325,7 +327,7 @@ def _statistics(answers: Sequence[Any]) -> Mapping[bytes, float]:
     }
 
 
-@command("FT.INFO index", "readonly")
+@command("FT.INFO index", "readonly -@read")
 def info(name: bytes):  # type: ignore[no-untyped-def]
     """Return the definition of an index, its size and its memory."""
     answers = yield from read_everywhere(b"COUNT", name, missing=_UNKNOWN)
@@ -358,7 +360,7 @@ def _tags(index: Index, words: Sequence[bytes]) -> Waiting[list[bytes]]:
 READERS[b"TAGS"] = _tags
 
 
-@command("FT.TAGVALS index field", "readonly")
+@command("FT.TAGVALS index field", "readonly @dangerous")
 def tags(name: bytes, field: bytes):  # type: ignore[no-untyped-def]
     """Return the different tags in a field."""
     answers = yield from read_everywhere(b"TAGS", name, field, missing=_UNKNOWN)

@@ -27,14 +27,14 @@ def _explain(index: Index, words: Sequence[bytes]) -> Waiting[list[bytes]]:
 READERS[b"EXPLAIN"] = _explain
 
 
-@command("FT.EXPLAIN index query [DIALECT dialect:integer]", "readonly")
+@command("FT.EXPLAIN index query [DIALECT dialect:integer]", "readonly -@read")
 def explain(name: bytes, *words: bytes):  # type: ignore[no-untyped-def]
     """Return the parts of a query, as a text."""
     lines, *_ = yield from read_everywhere(b"EXPLAIN", name, *words)
     return b"\n".join([*lines, b""])
 
 
-@command("FT.EXPLAINCLI index query [DIALECT dialect:integer]", "readonly")
+@command("FT.EXPLAINCLI index query [DIALECT dialect:integer]", "readonly -@read")
 def explain_in_lines(name: bytes, *words: bytes):  # type: ignore[no-untyped-def]
     """Return the parts of a query, as lines."""
     lines, *_ = yield from read_everywhere(b"EXPLAIN", name, *words)

@@ -104,7 +104,7 @@ def read_part(verb: bytes, name: bytes, *words: bytes):  # type: ignore[no-untyp
     return (yield from _read(verb, name, words))
 
 
-@command("_FT.CHANGE part:string [argument...]", "write")
+@command("_FT.CHANGE part:string [argument...]", "write -@write @admin @dangerous")
 def change_part(verb: bytes, *words: bytes):  # type: ignore[no-untyped-def]
     """Change the indexes of this node only, for another node."""
     if verb not in CHANGERS:

@@ -391,3 +391,28 @@ def test_an_index_belongs_to_its_database(node: MemoryNode) -> None:
     assert found(node, "apple") == [b"1", b"2"]
     node.call("FLUSHALL")
     assert node.call("FT._LIST") == []
+
+
+@pytest.mark.parametrize(
+    ("rules", "allowed"),
+    [
+        ("+@read", "SEARCH TAGVALS"),
+        ("+@read +@write -@dangerous", "SEARCH"),
+        ("+@write", "DROPINDEX"),
+        ("+@all -@admin", "SEARCH TAGVALS INFO EXPLAIN CREATE ALTER ALIASADD DROPINDEX"),
+        ("+@search -@dangerous", "SEARCH INFO EXPLAIN _LIST CREATE ALTER ALIASADD"),
+    ],
+)
+def test_acl_categories_are_those_of_redis(rules: str, allowed: str) -> None:
+    """No rule leaves `_FT.CHANGE`, with which a client could do all this, too."""
+    node = MemoryNode()
+    node.call("ACL", "SETUSER", "ann", "on", "~*", *rules.split())
+    requests = (
+        *("FT.SEARCH i *", "FT.TAGVALS i t", "FT.INFO i", "FT.EXPLAIN i *", "FT._LIST"),
+        *("FT.CREATE i SCHEMA t TEXT", "FT.ALTER i SCHEMA ADD t TEXT", "FT.ALIASADD a i"),
+        *("FT.DROPINDEX i", "_FT.CHANGE EMPTY i"),
+    )
+    passing = [
+        each for each in requests if node.call("ACL", "DRYRUN", "ann", *each.split()) == "OK"
+    ]
+    assert [each.split()[0].partition(".")[2] for each in passing] == allowed.split()
