@@ -61,7 +61,8 @@ def pytest_load_initial_conftests() -> None:
 def pytest_fixture_setup(fixturedef: Any) -> None:
     """redisvl starts its cluster with docker itself, on a fixed port."""
     if fixturedef.argname in ("redis_cluster_container", "redis_cluster_url"):
-        fixturedef.func = lambda **fixtures: f"redis://{_HOST}:{_port()}"
+        port = os.environ["CLUSTRIO_CLUSTER_PORT"]
+        fixturedef.func = lambda **fixtures: f"redis://{_HOST}:{port}"
 
 
 def pytest_sessionstart() -> None:
