@@ -54,6 +54,9 @@ class DataPlane(Answering):
         #: The number of urgent tasks (migrations of keys and slots). They run after each pass, and
         #: the loop doesn't wait in the poller meanwhile.
         self.hurried = 0
+        #: The number of tasks for which a client is waiting. If they have something to do, each of
+        #: their steps comes after one pass; otherwise, they cost nothing.
+        self.awaited_tasks = 0
         #: What is to be done once all clients of a pass have been served.
         self.after_pass: list[Callable[[], None]] = []
         #: Whether clients are served at all.
@@ -149,12 +152,12 @@ class DataPlane(Answering):
         try:
             while True:
                 await trio.lowlevel.wait_readable(self.poller.fileno())
-                ends_ns = monotonic_ns() + SLICE_NS
+                ends_ns = monotonic_ns() + (0 if self.awaited_tasks else SLICE_NS)
                 while self.serve_until(ends_ns):
                     if self.hurried:
                         await trio.lowlevel.checkpoint()
                         ends_ns = monotonic_ns() + SLICE_NS
-                    elif monotonic_ns() >= ends_ns:
+                    elif self.awaited_tasks or monotonic_ns() >= ends_ns:
                         break  # If the other tasks have nothing to do, `serve_idle` goes on.
         finally:
             self.is_running = False

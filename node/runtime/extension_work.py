@@ -81,6 +81,7 @@ class ExtensionWork:
             raise _BUSY
         finish = partial(self._after_pass, done)
         if isinstance(wish, Question):
+            self._plane.awaited_tasks += 1
             self._tasks.send_nowait(partial(self._wait_for_all, session, wish, done))
         elif wish is PAUSE:
             self._threads.soon(partial(finish, None, None))
@@ -108,6 +109,7 @@ class ExtensionWork:
             self._finish(done, None, failure)
         else:
             self._finish(done, replies, None)
+        self._plane.awaited_tasks -= 1
         self._plane.flush_awake()
 
     # --- other nodes -----------------------------------------------------------------------------

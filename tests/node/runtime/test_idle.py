@@ -122,3 +122,19 @@ def test_what_python_starts_runs_at_once(plane: DataPlane) -> None:
         has_run.set()
 
     serve(plane, ask, Steps(), work)
+
+
+async def test_a_task_that_a_client_waits_for_goes_on_after_each_pass(plane: DataPlane) -> None:
+    passes: list[None] = []
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        theirs.send(b"never read")
+        plane.attend(ours.fileno(), lambda: passes.append(None))
+        plane.awaited_tasks = 1
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(plane.run)
+            for _ in range(20):
+                await trio.lowlevel.checkpoint()
+            nursery.cancel_scope.cancel()
+        plane.disregard(ours.fileno())
+    assert 0 < len(passes) <= 20
