@@ -57,10 +57,13 @@ def _fill(caller: Caller, requests: Sequence[Sequence[Argument]]) -> None:
             caller.read()
 
 
-def _write(requests: Sequence[Sequence[Argument]], index: str) -> Figures:
+def _write(requests: Sequence[Sequence[Argument]], index: str, *, replaces: bool) -> Figures:
     with ServerProcess(CLUSTRIO) as server, closing(Caller(server.port)) as caller:
         if index:
             caller.call("FT.CREATE", "i", *index.split())
+        if replaces:
+            pairs = zip(requests, reversed(requests), strict=True)
+            _fill(caller, [[*one[:2], *other[2:]] for one, other in pairs])
         before_s = server.cpu_seconds()
         _fill(caller, requests)
         caller.call("INFO", "search")  # The last documents are added now.
@@ -70,12 +73,16 @@ def _write(requests: Sequence[Sequence[Argument]], index: str) -> Figures:
 def compare(rounds: int, count: int = 20_000) -> list[Comparison]:
     """Let new nodes without an index and with one take the same documents in turn."""
     requests = documents(count)
-    turns = [partial(_write, requests, index) for index in ("", *_INDEXES.values())]
+    turns = [partial(_write, requests, index, replaces=False) for index in ("", *_INDEXES.values())]
     without, *figures = alternate(turns, rounds)
     goal = Goal("cpu_us", round(without["cpu_us"] + _ADDED_US_MAX, 1), is_absolute=True)
+    turns = [partial(_write, requests, each, replaces=True) for each in ("", _INDEXES["an index"])]
     return [
-        Comparison(f"HSET with {name} beside HSET, P{_PIPELINE}", (goal,), without, each)
-        for name, each in zip(_INDEXES, figures, strict=True)
+        *(
+            Comparison(f"HSET with {name} beside HSET, P{_PIPELINE}", (goal,), without, each)
+            for name, each in zip(_INDEXES, figures, strict=True)
+        ),
+        Comparison("the first of these, if the keys exist", (), *alternate(turns, rounds)),
     ]
 
 
