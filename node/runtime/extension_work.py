@@ -1,9 +1,6 @@
 """Does what commands of extensions wait for: work in threads, and requests to all shards."""
 
-import os
-import sys
 from collections.abc import Callable, Coroutine
-from contextlib import suppress
 from functools import partial
 from math import ceil
 from typing import Any, Final
@@ -41,22 +38,13 @@ _BROKEN: Final = (
 )
 
 
-def _step_back() -> None:
-    """Never take the processor away from the loop when this thread wakes up."""
-    if sys.platform == "linux":
-        with suppress(OSError):  # A sandbox may forbid it, which only costs time.
-            os.sched_setscheduler(0, os.SCHED_BATCH, os.sched_param(0))
-
-
 class ExtensionWork:
     """The tasks of one node."""
 
     def __init__(self, plane: DataPlane, contexts: Callable[[], TlsContexts | None]) -> None:
         self._plane, self._contexts = plane, contexts
         self._machine = plane.machine
-        self._threads = Threads(
-            plane, "extension", self._machine.config.extension_workers, _step_back
-        )
+        self._threads = Threads(plane, "extension", self._machine.config.extension_workers)
         self._waiting = 0
         self._links: dict[Address, Link] = {}
         self._tasks, self._wanted = trio.open_memory_channel[

@@ -25,12 +25,9 @@ class Attendant(Protocol):
 class Threads:
     """Some threads, which start when they are needed."""
 
-    def __init__(
-        self, plane: Attendant, name: str, count: int, on_start: Callable[[], object] = tuple
-    ) -> None:
-        """Each thread calls `on_start` first."""
+    def __init__(self, plane: Attendant, name: str, count: int) -> None:
         self._plane: Final = plane
-        self._name, self._count, self._on_start = name, count, on_start
+        self._name, self._count = name, count
         self._threads: list[threading.Thread] = []
         self._jobs: SimpleQueue[tuple[Callable[[], Any], Done] | None] = SimpleQueue()
         self._unfinished = 0
@@ -69,7 +66,6 @@ class Threads:
         self._due.popleft()()
 
     def _work(self) -> None:
-        self._on_start()
         while self._do(self._jobs.get()):
             pass
 
