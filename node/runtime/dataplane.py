@@ -27,11 +27,16 @@ from .clock import set_clock
 from .connection import Connection, Service
 from .listeners import Acceptor
 from .poller import BROKEN, READABLE
+from .threads import Bell
 
 #: With fewer ready clients, waking another thread costs more than it saves.
 _SHARED_CLIENTS_MIN: Final = 4
 #: How long the loop waits for clients if trio has no deadline.
 _IDLE_MAX_S: Final = 3600.0
+#: A client that sends one request after the other leaves shorter gaps than this.
+_GAP_S: Final = 0.0001
+#: After so many reads, it is worth waiting to see whether there is such a client.
+_LIVELY_READS: Final = 4
 
 
 class DataPlane(Answering):
@@ -59,6 +64,10 @@ class DataPlane(Answering):
         self.awaited_tasks = 0
         #: What is to be done once all clients of a pass have been served.
         self.after_pass: list[Callable[[], None]] = []
+        #: What waits for a gap between requests, and until when; the reads up to the last gap.
+        self._patient: deque[tuple[int, Callable[[], None]]] = deque()
+        self._quiet_reads = 0
+        self._bell: Bell | None = None
         #: Whether clients are served at all.
         self.is_running = False
         #: Whether trio has nothing to do, so that the loop waits for everything: see `idle.py`.
@@ -151,6 +160,7 @@ class DataPlane(Answering):
         self.is_running = True
         try:
             while True:
+                self._come_back()
                 await trio.lowlevel.wait_readable(self.poller.fileno())
                 ends_ns = monotonic_ns() + (0 if self.awaited_tasks else SLICE_NS)
                 while self.serve_until(ends_ns):
@@ -161,6 +171,9 @@ class DataPlane(Answering):
                         break  # If the other tasks have nothing to do, `serve_idle` goes on.
         finally:
             self.is_running = False
+            if self._bell is not None:
+                self._bell.close()
+                self._bell = None
 
     def serve_idle(self, others: int, seconds: float, idle_s: Callable[[], float]) -> None:
         """Serve clients until the time is over or a task of trio has something to do.
@@ -173,13 +186,14 @@ class DataPlane(Answering):
             while self.is_idle and seconds > 0:
                 seconds = min(seconds, _IDLE_MAX_S)
                 ends_ns = monotonic_ns() + int(seconds * 1e9)
-                left = self._serve(ends_ns, seconds)
-                if left is None or not (any(left) or self._loop.has_called):
+                is_patient, left = bool(self._patient), self._serve(ends_ns, seconds)
+                if left is None or not (any(left) or self._loop.has_called or is_patient):
                     return
                 seconds = idle_s()
         finally:
             self.disregard(others)
             self.is_idle = False
+            self._come_back()
 
     def _end_idleness(self) -> None:
         self.is_idle = False
@@ -192,12 +206,45 @@ class DataPlane(Answering):
     def _serve(self, ends_ns: int, wait_s: float) -> Left | None:
         self._is_serving = True
         try:
+            if self._patient:
+                return self._serve_until_quiet(ends_ns)
             left = self._loop.serve(self, self._readable(), ends_ns, wait_s)
             if left is not None:
                 self._complete(*left)
             return left
         finally:
             self._is_serving = False
+
+    def when_quiet(self, function: Callable[[], None]) -> None:
+        """Call a function when clients leave a gap, or after they have had a slice of time.
+
+        So long work in portions has the whole of an idle loop, and a small share of a busy one.
+        """
+        self._patient.append((monotonic_ns() + SLICE_NS, function))
+        if not self._is_serving:
+            self._come_back()
+
+    def _come_back(self) -> None:
+        """Make sure that there is another pass if something waits for one."""
+        if self._patient and self.is_running:
+            self._bell = self._bell or Bell(self)
+            self._bell.ring(tuple)
+
+    def _serve_until_quiet(self, ends_ns: int) -> Left:
+        loop, (due_ns, function) = self._loop, self._patient[0]
+        # CONFIG RESETSTAT lets the count begin again.
+        is_lively = abs(self._records.reads - self._quiet_reads) >= _LIVELY_READS
+        left = loop.serve(self, self._readable(), min(ends_ns, due_ns), _GAP_S if is_lively else 0)
+        if left is not None:
+            self._complete(*left)
+        is_due = monotonic_ns() >= due_ns
+        if left is None and is_lively and not is_due:
+            self._quiet_reads = self._records.reads + loop.reads
+        if left is None or is_due:
+            self._patient.popleft()
+            self.after_pass.append(function)
+            self._complete([], [], [])
+        return left or ([], [], [])
 
     def serve(self, events: list[tuple[int, int]]) -> None:
         """Process these sockets once."""
@@ -237,6 +284,7 @@ class DataPlane(Answering):
             self.flush_awake()
         finally:
             self._busy = before
+            self._come_back()
 
     def _complete(
         self,

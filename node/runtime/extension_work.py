@@ -67,25 +67,20 @@ class ExtensionWork:
         """See `Carrier`."""
         if self._waiting >= _WAITING_MAX:
             raise _BUSY
-        finish = partial(self._after_pass, done)
+        finish = partial(self._when_quiet, done)
         if isinstance(wish, Question):
             self._plane.awaited_tasks += 1
             self._tasks.send_nowait(partial(self._wait_for_all, session, wish, done))
         elif wish is PAUSE:
-            self._threads.soon(partial(finish, None, None))
+            finish(None, None)
         else:
             self._threads.begin(partial(wish.function, *wish.arguments), finish)
         self._waiting += 1
 
-    def _after_pass(self, done: Done, result: Any, failure: BaseException | None) -> None:
-        """The clients of this pass get their replies first."""
-        self._plane.after_pass.append(partial(self._finish, done, result, failure))
+    def _when_quiet(self, done: Done, result: Any, failure: BaseException | None) -> None:
+        self._plane.when_quiet(partial(self._finish, done, result, failure))
 
     def _finish(self, done: Done, result: Any, failure: BaseException | None) -> None:
-        if self._plane.is_in_command:
-            # Nothing may happen in the middle of a long script.
-            self._threads.soon(partial(self._after_pass, done, result, failure))
-            return
         self._waiting -= 1
         set_clock(self._machine.clock)
         done(result, failure)

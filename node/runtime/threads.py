@@ -22,6 +22,38 @@ class Attendant(Protocol):
         """Call a function whenever a descriptor is readable."""
 
 
+class Bell:
+    """Has the loop call functions, one in each pass."""
+
+    def __init__(self, plane: Attendant) -> None:
+        #: A pipe has a byte for each.
+        self._due: deque[Callable[[], object]] = deque()
+        self._ours, self._theirs = os.pipe()
+        self._is_open = True
+        #: No thread may write to a descriptor that has been closed, and belongs to another file.
+        self._closing = threading.Lock()
+        plane.attend(self._ours, self._on_readable)
+
+    def ring(self, function: Callable[[], object]) -> bool:
+        """For any thread; returns False if it is too late."""
+        with self._closing:
+            if self._is_open:
+                self._due.append(function)
+                os.write(self._theirs, b"!")
+            return self._is_open
+
+    def _on_readable(self) -> None:
+        os.read(self._ours, 1)
+        self._due.popleft()()
+
+    def close(self) -> None:
+        """Call no more functions."""
+        with self._closing:
+            self._is_open = False
+        os.close(self._ours)
+        os.close(self._theirs)
+
+
 class Threads:
     """Some threads, which start when they are needed."""
 
@@ -31,45 +63,23 @@ class Threads:
         self._threads: list[threading.Thread] = []
         self._jobs: SimpleQueue[tuple[Callable[[], Any], Done] | None] = SimpleQueue()
         self._unfinished = 0
-        #: What the loop has to call. A pipe has a byte for each.
-        self._due: deque[Callable[[], None]] = deque()
-        self._pipe: tuple[int, ...] = ()
-        #: No thread may write to a descriptor that has been closed, and belongs to another file.
-        self._closing = threading.Lock()
+        self._bell: Bell | None = None
 
     def begin(self, job: Callable[[], Any], done: Done) -> None:
         """Run a job in a thread; the loop calls `done` with its result or its failure."""
-        self._open()
+        self._bell = bell = self._bell or Bell(self._plane)
         if len(self._threads) < min(self._unfinished + 1, self._count):
-            thread = threading.Thread(target=self._work, name=self._name, daemon=True)
+            thread = threading.Thread(target=self._work, args=[bell], name=self._name, daemon=True)
             thread.start()
             self._threads.append(thread)
         self._unfinished += 1
         self._jobs.put((job, done))
 
-    def soon(self, function: Callable[[], None]) -> None:
-        """Have the loop call a function. It calls one in each pass, so clients are served, too."""
-        self._open()
-        self._ring(function)
-
-    def _open(self) -> None:
-        if not self._pipe:
-            self._pipe = os.pipe()
-            self._plane.attend(self._pipe[0], self._on_readable)
-
-    def _ring(self, function: Callable[[], None]) -> None:
-        self._due.append(function)
-        os.write(self._pipe[1], b"!")
-
-    def _on_readable(self) -> None:
-        os.read(self._pipe[0], 1)
-        self._due.popleft()()
-
-    def _work(self) -> None:
-        while self._do(self._jobs.get()):
+    def _work(self, bell: Bell) -> None:
+        while self._do(self._jobs.get(), bell):
             pass
 
-    def _do(self, order: tuple[Callable[[], Any], Done] | None) -> bool:
+    def _do(self, order: tuple[Callable[[], Any], Done] | None, bell: Bell) -> bool:
         """Run a job, and keep none of its data; returns whether to wait for another one."""
         if order is None:
             return False
@@ -78,10 +88,7 @@ class Threads:
             finish = partial(self._finish, done, job(), None)
         except BaseException as failure:
             finish = partial(self._finish, done, None, failure)
-        with self._closing:
-            if self._pipe:
-                self._ring(finish)
-            return bool(self._pipe)
+        return bell.ring(finish)
 
     def _finish(self, done: Done, result: Any, failure: BaseException | None) -> None:
         self._unfinished -= 1
@@ -93,7 +100,6 @@ class Threads:
             self._jobs.put(None)
         for thread in self._threads if waits else ():
             thread.join()
-        with self._closing:
-            pipe, self._pipe = self._pipe, ()
-        for descriptor in pipe:
-            os.close(descriptor)
+        if self._bell is not None:
+            self._bell.close()
+            self._bell = None

@@ -4,10 +4,13 @@ import socket
 import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterator
+from functools import partial
+from time import monotonic_ns
 
 import pytest
 import trio
 
+from clustrio.node.core import SLICE_NS
 from clustrio.node.runtime.dataplane import DataPlane
 from clustrio.node.runtime.idle import IdleClock
 
@@ -138,3 +141,46 @@ async def test_a_task_that_a_client_waits_for_goes_on_after_each_pass(plane: Dat
             nursery.cancel_scope.cancel()
         plane.disregard(ours.fileno())
     assert 0 < len(passes) <= 20
+
+
+@pytest.mark.parametrize("has_idle_clock", [False, True])
+def test_what_waits_for_a_gap_needs_no_client(plane: DataPlane, has_idle_clock: bool) -> None:
+    async def run() -> None:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(plane.run)
+            for _ in range(3):
+                await trio.to_thread.run_sync(tuple)  # The loop has nothing to do meanwhile.
+                is_done = trio.Event()
+                chain: Callable[[], None] = is_done.set
+                for _ in range(300):
+                    chain = partial(plane.when_quiet, chain)
+                chain()
+                await is_done.wait()
+            nursery.cancel_scope.cancel()
+
+    trio.run(run, clock=IdleClock(plane) if has_idle_clock else None)
+
+
+def test_clients_without_a_gap_get_a_slice_of_time_first(plane: DataPlane) -> None:
+    called_ns: list[int] = []
+    ours, theirs = socket.socketpair()
+    with ours, theirs:
+        theirs.send(b"never read")
+        plane.attend(ours.fileno(), lambda: None)
+        started_ns = monotonic_ns()
+        plane.when_quiet(lambda: called_ns.append(monotonic_ns()))
+        while not called_ns:
+            plane.serve_until(monotonic_ns() + 10**9)
+        plane.disregard(ours.fileno())
+    assert called_ns[0] - started_ns >= SLICE_NS
+
+
+def test_nothing_goes_on_in_the_middle_of_a_script(plane: DataPlane) -> None:
+    calls: list[None] = []
+    ours, theirs = socket.socketpair()
+    with theirs:
+        plane.when_quiet(lambda: calls.append(None))
+        plane.serve_while_busy(plane.add(ours))
+        assert not calls
+        plane.serve_until(0)
+        assert calls

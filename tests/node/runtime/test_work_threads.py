@@ -1,35 +1,27 @@
-"""Work in threads, and when the loop goes on with commands that have waited."""
+"""Work in threads, whose results the loop gets."""
 
 import select
 import threading
 from collections.abc import Callable, Iterator
 from functools import partial
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from clustrio.node.extensions.work import pause
-from clustrio.node.runtime.extension_work import ExtensionWork
 from clustrio.node.runtime.threads import Threads
-
-from ..harness import MemoryNode
 
 _PATIENCE_S = 60
 
 
-class Plane(SimpleNamespace):
+class Plane:
     """A loop without clients."""
 
     def attend(self, descriptor: int, on_readable: Callable[[], None]) -> None:
         self.descriptor, self.on_readable = descriptor, on_readable
 
     def run_pass(self) -> None:
-        self.after_pass: list[Callable[[], None]] = []
         assert select.select([self.descriptor], [], [], _PATIENCE_S)[0]
         self.on_readable()
-        for function in self.after_pass:
-            function()
 
 
 @pytest.fixture
@@ -78,21 +70,3 @@ def test_a_job_can_outlast_the_node() -> None:
     is_closed.set()
     seen.pop().join(_PATIENCE_S)
     assert not seen
-
-
-def test_one_paused_command_goes_on_in_each_pass_but_none_during_a_script() -> None:
-    node, seen = MemoryNode(), list[Any]()
-    plane: Any = Plane(machine=node.machine, is_in_command=False)
-    work = ExtensionWork(plane, lambda: None)
-    try:
-        for number in range(1000):
-            work.begin(node.session, pause(), partial(lambda n, *outcome: seen.append(n), number))
-        for is_in_command, expected in ((False, [0]), (True, [0]), (False, [0, 2])):
-            plane.is_in_command = is_in_command
-            plane.run_pass()
-            assert seen == expected
-        for _ in range(998):
-            plane.run_pass()
-        assert sorted(seen) == [*range(1000)]
-    finally:
-        work._threads.close(waits=True)
