@@ -15,22 +15,15 @@ cdef enum:
     EVENTS_MAX = 1024
     # The event that `SystemPoller` reports for a socket with input.
     READABLE = 1
-    # Longer waits are rounded up to milliseconds, which saves a system call.
-    EXACT_WAIT_NS = 200000
 
 cdef extern from *:
     """
     #ifdef __linux__
-    #include <poll.h>
     #include <sys/epoll.h>
-    static void wait_exactly(int poller, long nanoseconds) {
-        ppoll(&(struct pollfd){poller, POLLIN}, 1, &(struct timespec){0, nanoseconds}, NULL);
-    }
     #else  /* Python waits, and only the type is needed. */
     #include <stdint.h>
     struct epoll_event { uint32_t events; union { int fd; } data; };
     #define epoll_wait(poller, events, count, milliseconds) 0
-    #define wait_exactly(poller, nanoseconds)
     #endif
     """
     ctypedef union epoll_data_t:
@@ -39,7 +32,6 @@ cdef extern from *:
         uint32_t events
         epoll_data_t data
     int epoll_wait(int poller, epoll_event *events, int count, int milliseconds) nogil
-    void wait_exactly(int poller, long nanoseconds) nogil
 
 cdef extern from "<sys/socket.h>" nogil:
     ssize_t send(int descriptor, const void *data, size_t size, int flags)
@@ -92,9 +84,6 @@ cdef class Answers(Requests):
         if plane.epoll < 0:
             return self._take(plane.poll(wait_ns / 1e9))
         with nogil:
-            if 0 < wait_ns <= EXACT_WAIT_NS:
-                wait_exactly(plane.epoll, wait_ns)
-                wait_ms = 0
             count = epoll_wait(plane.epoll, self.events, EVENTS_MAX, wait_ms)
         if count < 0 and errno != EINTR:
             PyErr_SetFromErrno(OSError)

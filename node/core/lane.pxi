@@ -2,9 +2,6 @@
 
 from posix.unistd cimport write as write_file
 
-cdef extern from "<sched.h>" nogil:
-    int sched_yield()
-
 cdef enum:
     # It opens only for a write that follows another one so soon, and closes after this time, or
     # when Python has not heard of so many bytes.
@@ -152,11 +149,7 @@ cdef class Lane:
 
         To fall asleep and be woken takes as much CPU time, and makes its client wait for longer.
         """
-        cdef int count = 0
-        while not count and self.took_ns < NEAR_NS and now_ns() < self.lone_ns + NEAR_NS:
-            sched_yield()  # The partner may need this processor.
-            count = loop._wait(plane, 0)
-        return count
+        return poll_until(loop, plane, self.lone_ns + NEAR_NS) if self.took_ns < NEAR_NS else 0
 
     # --- a replica --------------------------------------------------------------------------------
 

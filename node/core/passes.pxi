@@ -1,5 +1,21 @@
 """A pass of the loop: wait for sockets, run what has arrived, send the replies."""
 
+cdef extern from "<sched.h>" nogil:
+    int sched_yield()
+
+cdef enum:
+    # Up to so long, the loop waits without sleeping: the poller only knows whole milliseconds.
+    POLLING_NS = 150000
+
+
+cdef int poll_until(Loop loop, Plane plane, int64_t ends_ns) except -1:
+    """Wait for events without sleeping; returns their number."""
+    cdef int count = 0
+    while not count and now_ns() < ends_ns:
+        sched_yield()  # The other side may need this processor.
+        count = loop._wait(plane, 0)
+    return count
+
 
 cdef bint serve_passes(
         Loop loop, Plane plane, list clients, int64_t ends_ns, double wait_s) except -1:
@@ -10,7 +26,11 @@ cdef bint serve_passes(
     while True:
         until_ns = ends_ns if lane.keeper is None else min(ends_ns, lane.ends_ns)
         count = lane.stay_awake(loop, plane) if lane.lone_ns else 0
-        count = count or loop._wait(plane, max(0, min(wait_ns, until_ns - now)))
+        if 0 < wait_ns <= POLLING_NS:
+            count = count or poll_until(loop, plane, min(now + wait_ns, until_ns))
+            count = count or loop._wait(plane, 0)
+        else:
+            count = count or loop._wait(plane, max(0, min(wait_ns, until_ns - now)))
         if not count:
             loop.has_called = lane.keeper is not None
             return loop.has_called

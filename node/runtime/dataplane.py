@@ -35,6 +35,8 @@ _SHARED_CLIENTS_MIN: Final = 4
 _IDLE_MAX_S: Final = 3600.0
 #: A client that sends one request after the other leaves shorter gaps than this.
 _GAP_S: Final = 0.0001
+#: How long such clients have the loop to themselves, between two portions of slow work.
+PATIENCE_NS: Final = 4_000_000
 #: After so many reads, it is worth waiting to see whether there is such a client.
 _LIVELY_READS: Final = 4
 
@@ -216,11 +218,11 @@ class DataPlane(Answering):
             self._is_serving = False
 
     def when_quiet(self, function: Callable[[], None]) -> None:
-        """Call a function when clients leave a gap, or after they have had a slice of time.
+        """Call a function when clients leave a gap, or after `PATIENCE_NS`.
 
         So long work in portions has the whole of an idle loop, and a small share of a busy one.
         """
-        self._patient.append((monotonic_ns() + SLICE_NS, function))
+        self._patient.append((monotonic_ns() + PATIENCE_NS, function))
         if not self._is_serving:
             self._come_back()
 

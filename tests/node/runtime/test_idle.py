@@ -10,8 +10,7 @@ from time import monotonic_ns
 import pytest
 import trio
 
-from clustrio.node.core import SLICE_NS
-from clustrio.node.runtime.dataplane import DataPlane
+from clustrio.node.runtime.dataplane import PATIENCE_NS, DataPlane
 from clustrio.node.runtime.idle import IdleClock
 
 from ..harness import MemoryNode
@@ -161,7 +160,7 @@ def test_what_waits_for_a_gap_needs_no_client(plane: DataPlane, has_idle_clock: 
     trio.run(run, clock=IdleClock(plane) if has_idle_clock else None)
 
 
-def test_clients_without_a_gap_get_a_slice_of_time_first(plane: DataPlane) -> None:
+def test_clients_without_a_gap_go_first_for_a_while(plane: DataPlane) -> None:
     called_ns: list[int] = []
     ours, theirs = socket.socketpair()
     with ours, theirs:
@@ -172,7 +171,7 @@ def test_clients_without_a_gap_get_a_slice_of_time_first(plane: DataPlane) -> No
         while not called_ns:
             plane.serve_until(monotonic_ns() + 10**9)
         plane.disregard(ours.fileno())
-    assert called_ns[0] - started_ns >= SLICE_NS
+    assert called_ns[0] - started_ns >= PATIENCE_NS
 
 
 def test_nothing_goes_on_in_the_middle_of_a_script(plane: DataPlane) -> None:
