@@ -2,7 +2,7 @@
 
 from libc.float cimport DBL_MIN, FLT_MIN
 from libc.math cimport INFINITY, NAN, ldexp, sqrt
-from libc.stdint cimport int8_t
+from libc.stdint cimport int8_t, int16_t
 from libc.stdlib cimport qsort
 
 cdef extern from * nogil:
@@ -260,24 +260,20 @@ cdef class Vectors:
 
 # --- vectors with a byte or a bit for each number -------------------------------------------------
 
-cdef inline int32_t product_of_part(
-        const int8_t *one, const int8_t *other, int size) noexcept nogil:
-    """If the size is a constant, the compiler multiplies many numbers at once."""
-    cdef int32_t total = 0
-    cdef int index
+cdef inline int64_t product_of_bytes(
+        const int8_t *one, const int16_t *other, size_t size) noexcept nogil:
+    """With a fixed count and 16 bits, the compiler multiplies many numbers at once."""
+    cdef int64_t total = 0
+    cdef int32_t part
+    cdef size_t index
+    while size >= 64:
+        part = 0
+        for index in range(64):
+            part += one[index] * other[index]
+        total, one, other, size = total + part, one + 64, other + 64, size - 64
     for index in range(size):
         total += one[index] * other[index]
     return total
-
-
-cdef inline int64_t product_of_bytes(
-        const int8_t *one, const int8_t *other, size_t size) noexcept nogil:
-    cdef int64_t total = 0
-    cdef size_t done = 0
-    while done + 64 <= size:
-        total += product_of_part(one + done, other + done, 64)
-        done += 64
-    return total + product_of_part(one + done, other + done, size - done)
 
 
 cdef inline int64_t different_bits(
@@ -296,8 +292,12 @@ def compare_rows_with(rows, bytes row not None, *, bint are_bits):
     cdef View view
     cdef size_t size = len(row), index
     cdef const int8_t *query = <const int8_t *>PyBytes_AS_STRING(row)
+    cdef bytes widened = PyBytes_FromStringAndSize(NULL, size * sizeof(int16_t))
+    cdef int16_t *wide = <int16_t *>PyBytes_AS_STRING(widened)
     cdef const int8_t *at
     cdef float *results
+    for index in range(size):
+        wide[index] = query[index]
     open_view(rows, &view, 0)
     try:
         if not size or view.size % size or (are_bits and size % 8):
@@ -308,7 +308,7 @@ def compare_rows_with(rows, bytes row not None, *, bint are_bits):
             for index in range(view.size // size):
                 results[index] = (
                     different_bits(at, query, size) if are_bits
-                    else product_of_bytes(at, query, size))
+                    else product_of_bytes(at, wide, size))
                 at += size
         return result
     finally:

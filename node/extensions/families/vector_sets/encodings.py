@@ -18,6 +18,8 @@ def _numpy() -> Any:
 
 #: Imported with this module, and not by the first command: that could be stopped in the middle.
 np: Final = _numpy()
+#: Rows that are multiplied at once. With many more, the library would start threads of its own.
+_PORTION: Final = 2048
 _HIGHEST: Final = 127
 _WORD_BITS: Final = 64
 
@@ -47,8 +49,8 @@ class Exact:
 
     def products(self, rows: Any, row: Any, dimensions: int) -> Any:
         """The scalar product of each row with another one, except for their scales."""
-        # A product of matrices would start threads of its own, which compete with the loop.
-        return np.einsum("ij,j->i", rows, row)
+        starts = range(0, len(rows), _PORTION)
+        return np.concatenate([rows[start : start + _PORTION] @ row for start in starts])
 
     def scale(self, greatest: Any, dimensions: int) -> Any:
         """What makes the length of decoded vectors 1."""
