@@ -166,7 +166,7 @@ class DataPlane(Answering):
                 await trio.lowlevel.wait_readable(self.poller.fileno())
                 ends_ns = monotonic_ns() + (0 if self.awaited_tasks else SLICE_NS)
                 while self.serve_until(ends_ns):
-                    if self.hurried:
+                    if self.hurried or (self.awaited_tasks and self._patient):
                         await trio.lowlevel.checkpoint()
                         ends_ns = monotonic_ns() + SLICE_NS
                     elif self.awaited_tasks or monotonic_ns() >= ends_ns:
@@ -230,7 +230,8 @@ class DataPlane(Answering):
         """Make sure that there is another pass if something waits for one."""
         if self._patient and self.is_running:
             self._bell = self._bell or Bell(self)
-            self._bell.ring(tuple)
+            if not self._bell.due:
+                self._bell.ring(tuple)
 
     def _serve_until_quiet(self, ends_ns: int) -> Left:
         loop, (due_ns, function) = self._loop, self._patient[0]

@@ -27,7 +27,7 @@ class Bell:
 
     def __init__(self, plane: Attendant) -> None:
         #: A pipe has a byte for each.
-        self._due: deque[Callable[[], object]] = deque()
+        self.due: deque[Callable[[], object]] = deque()
         self._ours, self._theirs = os.pipe()
         self._is_open = True
         #: No thread may write to a descriptor that has been closed, and belongs to another file.
@@ -38,13 +38,15 @@ class Bell:
         """For any thread; returns False if it is too late."""
         with self._closing:
             if self._is_open:
-                self._due.append(function)
+                self.due.append(function)
                 os.write(self._theirs, b"!")
             return self._is_open
 
     def _on_readable(self) -> None:
-        os.read(self._ours, 1)
-        self._due.popleft()()
+        # While a long script ran in this pass, it may have been called already.
+        if self.due:
+            os.read(self._ours, 1)
+            self.due.popleft()()
 
     def close(self) -> None:
         """Call no more functions."""

@@ -10,9 +10,11 @@ from time import monotonic_ns
 import pytest
 import trio
 
+from clustrio.node.runtime import dataplane
 from clustrio.node.runtime.dataplane import PATIENCE_NS, DataPlane
 from clustrio.node.runtime.idle import IdleClock
 
+from ...support.waiting import PATIENCE_S
 from ..harness import MemoryNode
 
 pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="trio sleeps by itself there")
@@ -143,7 +145,13 @@ async def test_a_task_that_a_client_waits_for_goes_on_after_each_pass(plane: Dat
 
 
 @pytest.mark.parametrize("has_idle_clock", [False, True])
-def test_what_waits_for_a_gap_needs_no_client(plane: DataPlane, has_idle_clock: bool) -> None:
+@pytest.mark.parametrize("awaited_tasks", [0, 1])
+def test_without_clients_there_is_always_a_gap(
+    plane: DataPlane, has_idle_clock: bool, awaited_tasks: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(dataplane, "PATIENCE_NS", 10**15)
+    plane.awaited_tasks = awaited_tasks
+
     async def run() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(plane.run)
@@ -154,7 +162,8 @@ def test_what_waits_for_a_gap_needs_no_client(plane: DataPlane, has_idle_clock: 
                 for _ in range(300):
                     chain = partial(plane.when_quiet, chain)
                 chain()
-                await is_done.wait()
+                with trio.fail_after(PATIENCE_S):
+                    await is_done.wait()
             nursery.cancel_scope.cancel()
 
     trio.run(run, clock=IdleClock(plane) if has_idle_clock else None)

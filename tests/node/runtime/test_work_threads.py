@@ -1,5 +1,6 @@
 """Work in threads, whose results the loop gets."""
 
+import os
 import select
 import threading
 from collections.abc import Callable, Iterator
@@ -10,7 +11,7 @@ import pytest
 
 from clustrio.node.runtime.threads import Threads
 
-_PATIENCE_S = 60
+from ...support.waiting import PATIENCE_S
 
 
 class Plane:
@@ -20,7 +21,7 @@ class Plane:
         self.descriptor, self.on_readable = descriptor, on_readable
 
     def run_pass(self) -> None:
-        assert select.select([self.descriptor], [], [], _PATIENCE_S)[0]
+        assert select.select([self.descriptor], [], [], PATIENCE_S)[0]
         self.on_readable()
 
 
@@ -41,8 +42,19 @@ def test_the_loop_gets_results_and_failures(pool: tuple[Plane, Threads]) -> None
     assert seen[2][0] != threading.get_ident()
 
 
+def test_a_long_script_may_have_picked_up_a_result_in_the_same_pass(
+    pool: tuple[Plane, Threads],
+) -> None:
+    (plane, threads), seen = pool, list[Any]()
+    threads.begin(int, lambda *outcome: seen.append(outcome))
+    plane.run_pass()
+    os.set_blocking(plane.descriptor, False)  # Instead of waiting forever, it would fail.
+    plane.on_readable()
+    assert seen == [(0, None)]
+
+
 def test_as_many_jobs_run_at_once_as_there_are_threads(pool: tuple[Plane, Threads]) -> None:
-    (plane, threads), both, seen = pool, threading.Barrier(2, timeout=_PATIENCE_S), set[Any]()
+    (plane, threads), both, seen = pool, threading.Barrier(2, timeout=PATIENCE_S), set[Any]()
 
     def meet() -> int:
         both.wait()
@@ -61,12 +73,12 @@ def test_a_job_can_outlast_the_node() -> None:
     def work() -> None:
         seen.append(threading.current_thread())
         has_begun.set()
-        is_closed.wait(_PATIENCE_S)
+        is_closed.wait(PATIENCE_S)
 
     threads = Threads(Plane(), "test", 1)
     threads.begin(work, lambda *outcome: seen.append(outcome))
-    assert has_begun.wait(_PATIENCE_S)
+    assert has_begun.wait(PATIENCE_S)
     threads.close(waits=False)
     is_closed.set()
-    seen.pop().join(_PATIENCE_S)
+    seen.pop().join(PATIENCE_S)
     assert not seen
