@@ -15,7 +15,6 @@ import subprocess
 import sys
 import tempfile
 from collections.abc import Sequence
-from contextlib import nullcontext
 from pathlib import Path
 from typing import Final
 
@@ -43,10 +42,6 @@ def main(words: Sequence[str]) -> int:
     with (
         tempfile.TemporaryDirectory(prefix="clustrio-frameworks-") as folder,
         serving(is_cluster=not options.single) as port,
-        # These tests of redisvl use a client for clusters, which asks each node itself.
-        serving(is_cluster=True, forwards=False)
-        if "--run-cluster-tests" in arguments
-        else nullcontext(port) as cluster_port,
     ):
         # The other environment gets the plugin, but none of the files beside it.
         shutil.copy(_PLUGIN, folder)
@@ -54,7 +49,6 @@ def main(words: Sequence[str]) -> int:
             "PYTHONPATH": os.pathsep.join(filter(None, (folder, os.environ.get("PYTHONPATH")))),
             "REDIS_OM_URL": f"redis://127.0.0.1:{port}?decode_responses=True",
             "CLUSTRIO_PORT": str(port),
-            "CLUSTRIO_CLUSTER_PORT": str(cluster_port),
             "CLUSTRIO_LEFT_OUT": json.dumps(left_out.units),
         }
         pytest = (options.python.absolute(), "-m", "pytest", "-p", _PLUGIN.stem, *_OPTIONS)

@@ -61,8 +61,7 @@ def pytest_load_initial_conftests() -> None:
 def pytest_fixture_setup(fixturedef: Any) -> None:
     """redisvl starts its cluster with docker itself, on a fixed port."""
     if fixturedef.argname in ("redis_cluster_container", "redis_cluster_url"):
-        port = os.environ["CLUSTRIO_CLUSTER_PORT"]
-        fixturedef.func = lambda **fixtures: f"redis://{_HOST}:{port}"
+        fixturedef.func = lambda **fixtures: f"redis://{_HOST}:{_port()}"
 
 
 def pytest_sessionstart() -> None:

@@ -13,13 +13,13 @@ PATIENCE_S: Final = 60
 
 
 @contextmanager
-def serving(*, is_cluster: bool, forwards: bool = True) -> Iterator[int]:
-    """The port of a single node, or of one of three that may forward requests to the others."""
+def serving(*, is_cluster: bool) -> Iterator[int]:
+    """The port of a single node, or of one of three that forwards requests to the others."""
     if not is_cluster:
         with ServerProcess(CLUSTRIO) as server:
             yield server.port
         return
-    options = {"cluster-forward": "yes" if forwards else "no", "maxclients": "10000"}
+    options = {"cluster-forward": "yes", "maxclients": "10000"}
     # A relay needs two descriptors for each connection of all nodes, and some tests open thousands.
     with LocalCluster(
         MASTERS,
