@@ -106,7 +106,7 @@ class Resp2:
 
     def encode(self, value: object) -> bytes:
         """Any structure of texts, numbers, None, lists, dicts, errors, and of the classes above."""
-        # Each case below takes as long as all that is done for the most frequent ones here.
+        # The most frequent types skip `match`, which is slow.
         if type(value) is bytes:
             return bulk(value)
         if type(value) is list and {*map(type, value)} == _ONLY_BYTES:

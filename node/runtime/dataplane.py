@@ -37,7 +37,7 @@ _IDLE_MAX_S: Final = 3600.0
 _GAP_S: Final = 0.0001
 #: How long such clients have the loop to themselves, between two portions of slow work.
 PATIENCE_NS: Final = 4_000_000
-#: After so many reads, it is worth waiting to see whether there is such a client.
+#: With fewer reads since the last gap, there is no such client to wait for.
 _LIVELY_READS: Final = 4
 
 

@@ -43,7 +43,7 @@ class Bell:
             return self._is_open
 
     def _on_readable(self) -> None:
-        # While a long script ran in this pass, it may have been called already.
+        # A long script serves other events, too, so this one may be stale.
         if self.due:
             os.read(self._ours, 1)
             self.due.popleft()()

@@ -82,7 +82,7 @@ def compare(rounds: int, count: int = 20_000) -> list[Comparison]:
             Comparison(f"HSET with {name} beside HSET, P{_PIPELINE}", (goal,), without, each)
             for name, each in zip(_INDEXES, figures, strict=True)
         ),
-        Comparison("the first of these, if the keys exist", (), *alternate(turns, rounds)),
+        Comparison(f"HSET that replaces a document, P{_PIPELINE}", (), *alternate(turns, rounds)),
     ]
 
 

@@ -116,6 +116,13 @@ class Finder:
         chosen = ordered(found if len(leaders) - len(remaining) > _SPARE else remaining)
         return len(found), [(number, values[number]) for number in chosen[:count]]
 
+    def best_by_score(self, count: int) -> Waiting[list[tuple[int, float]]]:
+        """The documents with the highest scores, and these scores."""
+        _, chosen = yield from self.best(
+            lambda numbers: self.scores_of(numbers).values(), count, is_descending=True
+        )
+        return chosen
+
 
 def in_order(items: Sequence[Any], value: Callable[[Any], Any], is_descending: bool) -> list[Any]:
     """The items by their values; equal ones keep their order, and those with None are last."""

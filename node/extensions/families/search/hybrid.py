@@ -136,9 +136,7 @@ def _read(index: Index, words: Sequence[bytes]) -> Waiting[list[Any]]:
     metric = vectors_of(text.search, hybrid.field).type.metric
     if text.nearest is not None:
         raise Error("Vector expressions are not allowed in FT.HYBRID SEARCH", "")
-    _, chosen = yield from text.best(
-        lambda numbers: text.scores_of(numbers).values(), text_count, is_descending=True
-    )
+    chosen = yield from text.best_by_score(text_count)
     read = row_reader(text.search, hybrid.plan)
     text_rows = [[index.keys[number], -score, read(number), score] for number, score in chosen]
 

@@ -35,11 +35,8 @@ def _read(index: Index, words: Sequence[bytes]) -> Waiting[list[Any]]:
     count = -1 if nearest is None or nearest.count is None else nearest.count
     best_score = 0.0
     if request.scorer.is_relative and request.has_scores and request.sorted_by and count < 0:
-        # In this order, the rows may not contain it.
-        other = Finder(index, request)
-        _, first = yield from other.best(
-            lambda n: other.scores_of(n).values(), 1, is_descending=True
-        )
+        # With SORTBY, the document with the best score may not be among the rows.
+        first = yield from Finder(index, request).best_by_score(1)
         best_score = first[0][1] if first else 0.0
     wanted = count if count >= 0 else request.count and request.offset + request.count
     total, chosen = yield from finder.best(order, wanted, is_descending=_descends(request, count))

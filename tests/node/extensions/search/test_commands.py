@@ -404,7 +404,7 @@ def test_an_index_belongs_to_its_database(node: MemoryNode) -> None:
     ],
 )
 def test_acl_categories_are_those_of_redis(rules: str, allowed: str) -> None:
-    """No rule leaves `_FT.CHANGE`, with which a client could do all this, too."""
+    """None of these rules allows `_FT.CHANGE`, which would get around the others."""
     node = MemoryNode()
     node.call("ACL", "SETUSER", "ann", "on", "~*", *rules.split())
     requests = (
