@@ -287,10 +287,9 @@ def _categories(group: str, flags: Flag, extra: str, *, bare: bool) -> tuple[str
     if Flag.BLOCKING in flags:
         names.add("blocking")
     names.add("fast" if Flag.FAST in flags else "slow")
-    names = {name for name in names if name[0] != "-" and f"-{name}" not in names}
-    unknown = names.difference(ACL_CATEGORIES)
-    assert not unknown, unknown
-    return tuple(category for category in ACL_CATEGORIES if category in names)
+    for name in (each.removeprefix("-") for each in names):
+        assert name in ACL_CATEGORIES, f"there is no ACL category @{name}"
+    return tuple(each for each in ACL_CATEGORIES if each in names and f"-{each}" not in names)
 
 
 _OPTIONAL: Final = re.compile(r"\[[^][]*]")

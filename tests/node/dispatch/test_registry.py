@@ -3,6 +3,7 @@
 import pytest
 
 from clustrio.node.commands import load_families
+from clustrio.node.dispatch import registry
 from clustrio.node.dispatch.argument_syntax import ArgumentSyntaxError, parse_arguments
 from clustrio.node.dispatch.registry import build_commands, walk
 
@@ -20,3 +21,14 @@ def test_every_declared_syntax_can_be_read() -> None:
     assert len(declared) > len(specs) > 200
     for spec in declared:
         parse_arguments(spec.args)
+
+
+@pytest.mark.parametrize("category", ["raed", "-raed"])
+def test_a_misspelled_category_is_refused(category: str) -> None:
+    def get(session: object, args: list[bytes]) -> bytes:
+        """Does nothing."""
+        return b""
+
+    declare = registry.command("X", "readonly", group="string", categories=category, table={})
+    with pytest.raises(AssertionError, match="there is no ACL category @raed"):
+        declare(registry.since("1.0.0")(get))
