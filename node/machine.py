@@ -95,10 +95,12 @@ class Machine:
         self.timer, self.clock, self.keyspace = timer, clock, self._kernel.keyspace
         self.process = add(process or NoProcess(), Process)
         add(self._kernel.records)
+        self.chores = add(self._kernel.chores)
         self._switches = add(DebugSwitches())
         self._field_expiry = FieldExpiryCycle(self.keyspace, timer)
         self._producer_expiry = ProducerExpiryCycle(self._kernel.limits.producers)
         self._expiry_cycles: dict[int, ExpiryCycle] = {}
+        self._expiry = self.chores.add("expiry", self._expire_keys, int, high_backlog=1, share=0.25)
         self.clients = add(Clients(self._kernel, make_default_user()))
         self.gate = add(make(Gate))
         self.accounts = add(make(Accounts, describe))
@@ -209,12 +211,12 @@ class Machine:
     # --- time --------------------------------------------------------------------------------
 
     def tick(self, is_time_up: Callable[[], bool]) -> None:
-        """Run all periodic tasks; `is_time_up` limits the time for expiring keys."""
+        """Run all periodic tasks, then steps of chores, until `is_time_up`."""
         self.clients.end_waits()
         if self._switches.cron_is_paused or self.loading.is_active:
             return
         if self._switches.active_expiry and not self.clock.is_paused:
-            self._expire_keys(is_time_up)
+            self._expiry.wake()
         if self._switches.active_expiry:
             self._field_expiry.run()
         if self.persistence.child is None:
@@ -225,8 +227,13 @@ class Machine:
         self.clients.close_idle()
         for hook in self.ticks:
             hook()
+        self.chores.on_tick()
+        self.chores.run_until(is_time_up)
 
-    def _expire_keys(self, is_time_up: Callable[[], bool]) -> None:
+    def _expire_keys(self, is_time_up: Callable[[], bool]) -> bool:
+        if self.clock.is_paused or self.loading.is_active:
+            return False
+        before = self.keyspace.expired_count
         started_ns = self._kernel.timer()
         for database in self.keyspace.existing():
             if not database.lifetime_count:
@@ -240,6 +247,6 @@ class Machine:
             cycle.run(is_time_up)
             if is_time_up():
                 break
-        self.keyspace.effects.deliver(is_one=False)
         elapsed_ms = (self._kernel.timer() - started_ns) // 1_000_000
         self._kernel.records.latency.note("expire-cycle", elapsed_ms)
+        return self.keyspace.expired_count > before and is_time_up()

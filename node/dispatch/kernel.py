@@ -1,12 +1,14 @@
 """The services that every part of a node can use: configuration, clock, data, log and records."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import Protocol
 
 from ...slots.hashing import SLOT_COUNT
 from ...slots.randomness import Generator
 from ..config import Config
 from ..core import Channels
+from ..data.chores import Chores
 from ..data.clock import Clock
 from ..data.keyspace import Keyspace
 from ..data.lazyfree import LazyFree
@@ -52,6 +54,9 @@ class Kernel:
         self.keyspace = Keyspace(database_count, is_clustered, clock, rng, self.limits)
         #: How many slots the node owns; replaced when it joins a cluster.
         self.own_slot_count: Callable[[], int] = lambda: SLOT_COUNT
+        #: The work between requests.
+        self.chores = Chores(timer)
+        self.chores.after_step = partial(self.keyspace.effects.deliver, is_one=False)
         #: Frees large objects in small steps.
         self.garbage = LazyFree(timer)
         #: Filled in by `PubSub`.

@@ -89,6 +89,11 @@ _COMMAND_PARTS: Final[Mapping[str, tuple[str, str, int]]] = {
     "failed_calls": ("commands_failed_calls_total", "Calls that returned an error", 1),
     "rejected_calls": ("commands_rejected_calls_total", "Calls refused before they ran", 1),
 }
+_CHORE_PARTS: Final[Mapping[str, tuple[str, str, int]]] = {
+    "steps": ("chore_steps_total", "Steps of each chore", 1),
+    "usec": ("chore_duration_seconds_total", "Time spent in each chore", 1_000_000),
+    "backlog": ("chore_backlog", "What each chore has left to do, in its own unit", 1),
+}
 _DATABASE_PARTS: Final[Mapping[str, tuple[str, str, int]]] = {
     "keys": ("db_keys", "Keys in each database", 1),
     "expires": ("db_keys_expiring", "Keys with an expiry time", 1),
@@ -160,6 +165,8 @@ def metrics_text(info: str) -> str:
             page.add(*known, _WORDS.get(value, value))
         elif name.startswith("cmdstat_"):
             page.add_parts(_COMMAND_PARTS, _parts(value), cmd=name.removeprefix("cmdstat_"))
+        elif name.startswith("chore_"):
+            page.add_parts(_CHORE_PARTS, _parts(value), chore=name.removeprefix("chore_"))
         elif name.startswith("errorstat_"):
             code = name.removeprefix("errorstat_")
             page.add("errors_total", "Error replies by code", _parts(value)["count"], err=code)

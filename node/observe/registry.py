@@ -25,6 +25,7 @@ TITLES: Final = {
     "stats": "Stats",
     "replication": "Replication",
     "cpu": "CPU",
+    "chores": "Chores",
     "modules": "Modules",
     "commandstats": "Commandstats",
     "errorstats": "Errorstats",
@@ -36,7 +37,9 @@ TITLES: Final = {
     "hotkeys": "Hotkeys",
 }
 #: Long sections, which INFO without arguments omits.
-_LONG: Final = frozenset({"tls", "commandstats", "latencystats", "cluster_info", "keysizes"})
+_LONG: Final = frozenset(
+    {"tls", "chores", "commandstats", "latencystats", "cluster_info", "keysizes"}
+)
 #: Sections that are only shown on request, because they show the names of keys.
 _OWN: Final = frozenset({"hotkeys"})
 _SYNONYMS: Final = {"module_list": "modules", "search": "modules"}

@@ -1,4 +1,4 @@
-"""INFO stats, commandstats, errorstats, latencystats and hotkeys."""
+"""INFO stats, chores, commandstats, errorstats, latencystats and hotkeys."""
 
 from collections.abc import Sequence
 
@@ -190,6 +190,18 @@ def errorstats(kernel: Kernel) -> Sequence[Field]:
     return [
         (f"errorstat_{code}", f"count={count}")
         for code, count in sorted(kernel.records.error_counts.items())
+    ]
+
+
+def chores(kernel: Kernel) -> Sequence[Field]:
+    """The time that each chore has taken, and how much it has left to do."""
+    return [
+        (
+            f"chore_{chore.name}",
+            f"steps={chore.steps},usec={chore.spent_ns // 1000},"
+            f"longest_step_usec={chore.longest_step_ns // 1000},backlog={chore.backlog()}",
+        )
+        for chore in kernel.chores
     ]
 
 

@@ -20,6 +20,7 @@ def standard_sections(parts: Parts) -> InfoRegistry:
     registry.add("replication", section.durable)
     registry.add("stats", section.sync_counts)
     registry.add("cpu", sections_server.cpu)
+    registry.add("chores", sections_stats.chores)
     registry.add("commandstats", sections_stats.commandstats)
     registry.add("errorstats", sections_stats.errorstats)
     registry.add("latencystats", sections_stats.latencystats)

@@ -5,7 +5,7 @@ import os
 import signal
 import socket
 from functools import partial
-from time import perf_counter, perf_counter_ns, time
+from time import perf_counter_ns, time
 from typing import TYPE_CHECKING, Final, NoReturn
 
 import trio
@@ -72,8 +72,6 @@ _PORT_MAX: Final = 65_535
 
 #: How often objects are freed while there are any; this takes a tenth of the time.
 _FREED_EVERY_S: Final = 0.005
-#: The longest time that active expiry may block clients.
-_EXPIRY_PIECE_S: Final = 0.01
 
 _PLAIN_CORE: Final = (
     "This server runs the plain core, which needs 3 to 6 times as much CPU as the compiled one, "
@@ -406,8 +404,7 @@ class Server:
                 pause_s = min(pause_s, max(0.001, deadline_ms / 1000 - time()))
             await until_tick(pause_s)
             set_clock(self.machine.clock)
-            ends = perf_counter() + min(0.25 / max(1, self.config.hz), _EXPIRY_PIECE_S)
-            machine.tick(partial(_is_past, ends))
+            machine.tick(lambda: True)  # The scheduler runs the chores.
             self.plane.flush_awake()
             collect_young_garbage()
 
@@ -470,10 +467,6 @@ async def until_tick(interval_s: float) -> None:
     # Rounding must not end it at once.
     passed = int(trio.current_time() / interval_s + 1e-6)
     await trio.sleep_until((passed + 1) * interval_s)
-
-
-def _is_past(moment_s: float) -> bool:
-    return perf_counter() >= moment_s
 
 
 def notify_supervisor(config: Config, log: RedisLog, state: str) -> None:

@@ -86,7 +86,9 @@ class DataPlane(DataPlaneBase):
         self._unfinished: deque[tuple[Session, bytes | None, bytes]] = deque()
         #: The number of our own reads until the next one that is sampled.
         self._unsampled_reads = SAMPLED_READS
-        self.scheduler = Scheduler(self._interrupt, lambda: self._records.reads + self._loop.reads)
+        self.scheduler = Scheduler(
+            machine.chores, self._interrupt, lambda: self._records.reads + self._loop.reads
+        )
         self.is_interrupted = False
         self._wakeup: Wakeup | None = None
         #: Whether clients are served at all.
@@ -230,15 +232,17 @@ class DataPlane(DataPlaneBase):
         scheduler = self.scheduler
         wants_gap = bool(scheduler.waiting)
         if wants_gap:
-            ends_ns, wait_s = min(ends_ns, scheduler.waiting[0][0]), scheduler.gap_s()
+            ends_ns, wait_s = min(ends_ns, scheduler.chore_due_ns()), scheduler.gap_s()
         self._is_serving, self.is_interrupted = True, False
         try:
             left = self._loop.serve(self, self._readable(), ends_ns, wait_s)
             if left is not None:
                 self._complete(*left)
-            if wants_gap:
-                scheduler.after_passes(is_gap=left is None)
-            if scheduler.ready:
+            has_chores = wants_gap and bool(scheduler.waiting)
+            if has_chores:
+                self._look_at_clock()
+                scheduler.run_chores(is_gap=left is None)
+            if has_chores or scheduler.ready:
                 self._complete([], [], [])
             return ([], [], []) if wants_gap and left is None else left
         finally:
@@ -250,7 +254,7 @@ class DataPlane(DataPlaneBase):
             self._ensure_next_pass()
 
     def _ensure_next_pass(self) -> None:
-        """Make sure that there is another pass if a callback waits for one."""
+        """Make sure that there is another pass if a callback or a chore waits for one."""
         if (self.scheduler.ready or self.scheduler.waiting) and self.is_running:
             self._wakeup = self._wakeup or Wakeup(self)
             if not self._wakeup.due:

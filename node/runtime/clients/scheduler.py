@@ -1,13 +1,13 @@
 """Decides what gets a turn between the requests of clients.
 
-    | pass | pass | callbacks | tasks | pass | gap | a callback that waited | tasks | pass |
+    | pass | pass | callbacks | tasks | pass | gap | a step of a chore | tasks | pass |
     '--------- a slice -------'
 
 The data plane serves clients in passes, for a slice of 2 ms. Then the tasks of trio get a turn.
 Work that cannot wait for that asks here:
 
 * `call_soon` runs a callback after the current pass, and ends the slice.
-* `call_in_gap` does the same, but lets the clients go first until they leave a gap.
+* A chore (`data/chores.py`) does a step whenever the clients leave a gap, or its share is due.
 * Within `urgent`, each slice is one pass, so a task that has many steps soon takes all of them.
 """
 
@@ -18,9 +18,8 @@ from time import monotonic_ns
 from typing import Final
 
 from ...core import SLICE_NS
+from ...data.chores import Chores
 
-#: How long `call_in_gap` waits for a gap.
-PATIENCE_NS: Final = 4_000_000
 #: A client that sends one request after the other leaves shorter gaps than this.
 _GAP_S: Final = 0.0001
 #: With fewer reads since the last gap, there is no such client to wait for.
@@ -28,16 +27,20 @@ _BUSY_READS: Final = 4
 
 
 class Scheduler:
-    """The callbacks and urgent tasks of one data plane."""
+    """The callbacks, chores and urgent tasks of one data plane."""
 
-    def __init__(self, interrupt: Callable[[], None], count_reads: Callable[[], int]) -> None:
+    def __init__(
+        self, chores: Chores, interrupt: Callable[[], None], count_reads: Callable[[], int]
+    ) -> None:
         #: Makes the data plane come here at the end of its current pass, or start one.
-        self._interrupt = interrupt
+        self._interrupt = chores.on_wake = interrupt
+        self._chores = chores
         self._count_reads = count_reads
         self._reads_at_gap = 0
-        #: The callbacks for the end of this pass; those that wait for a gap, and until when.
+        #: The callbacks for the end of this pass.
         self.ready: deque[Callable[[], object]] = deque()
-        self.waiting: deque[tuple[int, Callable[[], object]]] = deque()
+        #: The chores that wait for a gap.
+        self.waiting = chores.awake
         self.urgent_count = 0
         self.slice_ends_ns = 0
 
@@ -46,14 +49,6 @@ class Scheduler:
     def call_soon(self, callback: Callable[[], object] = tuple) -> None:
         """Call a function after the current pass; then, or without one, give the tasks a turn."""
         self.ready.append(callback)
-        self._interrupt()
-
-    def call_in_gap(self, callback: Callable[[], object]) -> None:
-        """Call a function when the clients leave a gap, or after `PATIENCE_NS`.
-
-        Long work that is done in steps gets all of an idle loop, and a small share of a busy one.
-        """
-        self.waiting.append((monotonic_ns() + PATIENCE_NS, callback))
         self._interrupt()
 
     @contextmanager
@@ -76,13 +71,18 @@ class Scheduler:
         # CONFIG RESETSTAT lets the count begin again.
         return _GAP_S if abs(self._count_reads() - self._reads_at_gap) >= _BUSY_READS else 0
 
-    def after_passes(self, *, is_gap: bool) -> None:
-        """Make the first waiting callback ready if the clients have paused, or its time is up."""
-        is_due = monotonic_ns() >= self.waiting[0][0]
-        if is_gap and not is_due and self.gap_s():
+    def chore_due_ns(self) -> int:
+        """When a waiting chore gets its turn even without a gap."""
+        return monotonic_ns() + self._chores.due_in_ns()
+
+    def run_chores(self, *, is_gap: bool) -> None:
+        """Run a step if the clients have paused, and otherwise those that are due."""
+        if not is_gap or self._chores.due_in_ns() <= 0:
+            self._chores.run_due()
+            return
+        if self.gap_s():
             self._reads_at_gap = self._count_reads()
-        if is_gap or is_due:
-            self.ready.append(self.waiting.popleft()[1])
+        self._chores.run_next()
 
     def run_ready(self) -> None:
         """Run the callbacks that are ready. They may wake tasks, so this ends the slice."""

@@ -1,5 +1,6 @@
 """Does what commands of extensions wait for: work in threads, and requests to all shards."""
 
+from collections import deque
 from collections.abc import Callable
 from functools import partial
 from math import ceil
@@ -25,6 +26,8 @@ from ..system.tls import TlsContexts
 
 #: Jobs that wait for a thread.
 _WAITING_MAX: Final = 1000
+#: The share of a busy node's time for commands that continue after a pause or a thread.
+_SHARE: Final = 0.2
 _BUSY: Final = CommandError(b"TRYAGAIN too much work for extensions is waiting")
 #: A node that is silent for longer than `cluster-node-timeout` has failed; this is the least.
 _SILENCE_MIN_S: Final = 2.0
@@ -47,6 +50,11 @@ class ExtensionWork:
         self._machine = plane.machine
         self._threads = Threads(plane, "extension", self._machine.config.extension_workers)
         self._waiting = 0
+        #: The commands that can continue, with the outcome of what they waited for.
+        self._ready: deque[tuple[Done, Any, BaseException | None]] = deque()
+        self._chore = self._machine.chores.add(
+            "extensions", self._continue, self._ready.__len__, high_backlog=10, share=_SHARE
+        )
         self._links: dict[Address, Link] = {}
         self._tasks = ClientTasks(plane.flush_awake)
 
@@ -75,12 +83,17 @@ class ExtensionWork:
         self._waiting += 1
 
     def _finish_in_gap(self, done: Done, result: Any, failure: BaseException | None) -> None:
-        self._plane.scheduler.call_in_gap(partial(self._finish, done, result, failure))
+        self._ready.append((done, result, failure))
+        self._chore.wake()
 
-    def _finish(self, done: Done, result: Any, failure: BaseException | None) -> None:
+    def _continue(self, is_time_up: Callable[[], bool]) -> bool:
+        """Let one command continue; it may have a whole step to do."""
+        done, result, failure = self._ready.popleft()
         self._waiting -= 1
-        set_clock(self._machine.clock)
         done(result, failure)
+        # It may have woken tasks.
+        self._plane.scheduler.call_soon()
+        return bool(self._ready)
 
     async def _wait_for_all(self, session: Session, question: ShardRequest, done: Done) -> None:
         replies, failure = None, None

@@ -15,7 +15,7 @@ from ..harness import MemoryNode, info
 
 TITLES = (
     *("Server", "TLS", "Clients", "Memory", "Persistence", "Threads", "Stats"),
-    *("Replication", "CPU", "Modules"),
+    *("Replication", "CPU", "Chores", "Modules"),
     *(
         "Commandstats",
         "Errorstats",
@@ -35,7 +35,7 @@ def titles(node: MemoryNode, *sections: str) -> list[str]:
 
 #: "Hotkeys" is only shown when somebody asks for it.
 ALL = [title for title in TITLES if title != "Hotkeys"]
-LONG = ("Commandstats", "TLS", "Latencystats", "Cluster Info", "Keysizes")
+LONG = ("Commandstats", "TLS", "Chores", "Latencystats", "Cluster Info", "Keysizes")
 USUAL = [title for title in ALL if title not in LONG]
 
 

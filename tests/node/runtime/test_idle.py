@@ -10,10 +10,8 @@ from time import monotonic_ns
 import pytest
 import trio
 
-from clustrio.node.runtime.clients import scheduler
 from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.clients.idle import IdleClock
-from clustrio.node.runtime.clients.scheduler import PATIENCE_NS
 
 from ...support.waiting import PATIENCE_S
 from ..harness import MemoryNode
@@ -148,51 +146,59 @@ async def test_a_task_that_a_client_waits_for_goes_on_after_each_pass(plane: Dat
 @pytest.mark.parametrize("has_idle_clock", [False, True])
 @pytest.mark.parametrize("urgent_count", [0, 1])
 def test_without_clients_there_is_always_a_gap(
-    plane: DataPlane, has_idle_clock: bool, urgent_count: int, monkeypatch: pytest.MonkeyPatch
+    plane: DataPlane, has_idle_clock: bool, urgent_count: int
 ) -> None:
-    monkeypatch.setattr(scheduler, "PATIENCE_NS", 10**15)
     plane.scheduler.urgent_count = urgent_count
+    left, is_done = [0], [trio.Event()]
+
+    def step(is_time_up: Callable[[], bool]) -> bool:
+        left[0] -= 1
+        if not left[0]:
+            is_done[0].set()
+        return bool(left[0])
+
+    # With this share, it is never due.
+    chore = plane.machine.chores.add("test", step, int, high_backlog=1, share=1e-9)
 
     async def run() -> None:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(plane.run)
             for _ in range(3):
                 await trio.to_thread.run_sync(tuple)  # The loop has nothing to do meanwhile.
-                is_done = trio.Event()
-                chain: Callable[[], None] = is_done.set
-                for _ in range(300):
-                    chain = partial(plane.scheduler.call_in_gap, chain)
-                chain()
+                left[0], is_done[0] = 300, trio.Event()
+                chore.wake()
                 with trio.fail_after(PATIENCE_S):
-                    await is_done.wait()
+                    await is_done[0].wait()
             nursery.cancel_scope.cancel()
 
     trio.run(run, clock=IdleClock(plane) if has_idle_clock else None)
+    assert chore.steps == 900
 
 
-def test_clients_without_a_gap_go_first_for_a_while(plane: DataPlane) -> None:
-    called_ns: list[int] = []
+def test_clients_without_a_gap_go_first_until_a_chore_is_due(plane: DataPlane) -> None:
+    chore = plane.machine.chores.add("test", lambda _: True, int, high_backlog=1, share=0.1)
+    passes: list[None] = []
     ours, theirs = socket.socketpair()
     with ours, theirs:
         theirs.send(b"never read")
-        plane.add_reader(ours.fileno(), lambda: None)
-        started_ns = monotonic_ns()
-        plane.scheduler.call_in_gap(lambda: called_ns.append(monotonic_ns()))
-        while not called_ns:
+        plane.add_reader(ours.fileno(), lambda: passes.append(None))
+        chore.wake()
+        while chore.steps < 20:
             plane.serve_until(monotonic_ns() + 10**9)
         plane.remove_reader(ours.fileno())
-    assert called_ns[0] - started_ns >= PATIENCE_NS
+    assert len(passes) > chore.steps
 
 
-def test_nothing_goes_on_in_the_middle_of_a_script(plane: DataPlane) -> None:
-    calls: list[None] = []
+def test_no_chore_runs_in_the_middle_of_a_script(plane: DataPlane) -> None:
+    chore = plane.machine.chores.add("test", lambda _: False, int, high_backlog=1)
     ours, theirs = socket.socketpair()
     with theirs:
-        plane.scheduler.call_in_gap(lambda: calls.append(None))
+        chore.wake()
         plane.serve_while_busy(plane.add(ours))
-        assert not calls
+        assert plane.scheduler.waiting == [chore]
         plane.serve_until(0)
-        assert calls
+        assert chore.steps == 1
+        assert not plane.serve_until(0)
 
 
 def test_a_callback_runs_after_its_pass_and_ends_the_slice(plane: DataPlane) -> None:
