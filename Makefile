@@ -112,6 +112,7 @@ bench: install ## measure against redis-server (BENCH_ARGUMENTS='--quick')
 	$(if $(BENCH_ARGUMENTS),,$(BIN)/python -m clustrio.tools.dev.bench.migration)
 	$(if $(BENCH_ARGUMENTS),,$(BIN)/python -m clustrio.tools.dev.bench.cache)
 	$(if $(BENCH_ARGUMENTS),,$(BIN)/python -m clustrio.tools.dev.bench.durable)
+	$(if $(BENCH_ARGUMENTS),,$(BIN)/python -m clustrio.tools.dev.bench.limit)
 
 docs: $(STAMP) ## build the documentation into build/site (with npm: also the simulator)
 	@$(BIN)/python -m clustrio.tools.dev.docs build

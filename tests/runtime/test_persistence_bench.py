@@ -21,7 +21,7 @@ def test_each_figure_is_judged_by_its_goal() -> None:
 @pytest.mark.slow
 @pytest.mark.redis_server
 def test_a_run_finds_every_figure() -> None:
-    found = run(Scale(keys=2000, writes=0.02, lag_s=0.3, repeats=1, felt_s=0.2), rounds=1)
+    found = run(Scale(keys=2000, writes=0.02, lag_s=0.3), rounds=1)
     assert len(MEASUREMENTS) == 4
     for figures in found.values():
         assert figures.keys() == GOALS.keys()

@@ -1,8 +1,7 @@
 """`python -m clustrio.tools.dev.bench.persistence`: files and replicas, compared with redis-server.
 
-It measures how long it takes to save, load and copy many keys, what clients notice in the meantime,
-what the AOF costs, and how far a replica lags behind. The servers take turns within one
-run.
+It measures how long it takes to save, load and copy many keys, what the AOF costs, and how far a
+replica lags behind. The servers take turns within one run. `limit` shows what clients notice.
 """
 
 import argparse
@@ -12,7 +11,6 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
-from functools import partial
 from typing import Final
 
 import attrs
@@ -26,28 +24,16 @@ from .workloads import WORKLOADS, Goal
 
 COMMANDS: Final = {"redis-server": REDIS, "clustrio-server": CLUSTRIO}
 _OPTIONS: Final = ("--repl-diskless-sync-delay", "0", "--enable-debug-command", "yes")
-_STEADY_PER_S: Final = 5_000
 _LAG_PER_S: Final = 10_000
 _PATIENCE_S: Final = 600.0
 #: Without a log, the load consists of 50 clients that each wait for their replies.
 _WRITES: Final = next(each for each in WORKLOADS if each.name == "SET")
-#: The number of concurrent clients.
-_BEAT: Final = 10
-
 
 TIME: Final = Goal("seconds", 6)
-P99: Final = Goal("p99_ms", 1.5)
-STALL: Final = Goal("stall_ms", 100, is_absolute=True)
 GOALS: Final = {
     "save, s": TIME,
     "load, s": TIME,
     "full sync, s": None,
-    "GET p99 during BGSAVE, ms": P99,
-    "GET p99 during BGREWRITEAOF, ms": P99,
-    "GET p99 during full sync, ms": P99,
-    "worst stall during BGSAVE, ms": STALL,
-    "worst stall during BGREWRITEAOF, ms": STALL,
-    "worst stall during full sync, ms": STALL,
     "SET/s, AOF everysec": Goal("throughput", 0.8, is_least=True),
     "SET/s, AOF always": Goal("throughput", 0.7, is_least=True),
     "worst lag, ms": None,
@@ -62,14 +48,9 @@ class Scale:
     #: The number of writes with the AOF enabled.
     writes: float = 2.0
     lag_s: float = 5.0
-    #: How often each server saves, rewrites and copies while clients send requests.
-    repeats: int = 5
-    #: How long the clients send requests each time, on either server. The faster server would
-    #: otherwise look worse, because a pause at the beginning is a larger part of less time.
-    felt_s: float = 2.0
 
 
-QUICK: Final = Scale(keys=100_000, writes=0.5, lag_s=2.0, repeats=1, felt_s=0.5)
+QUICK: Final = Scale(keys=100_000, writes=0.5, lag_s=2.0)
 Figures = dict[str, float]
 
 
@@ -102,82 +83,9 @@ def _fill(caller: Caller, scale: Scale) -> None:
     caller.call("DEBUG", "POPULATE", scale.keys)
 
 
-# --- what clients feel ---------------------------------------------------------------------------
-
-
-class Metronome:
-    """Sends requests at a steady rate, and measures from the time when each was due.
-
-    At each step, several clients send one request each: a single client that waits for its replies
-    would measure only its own speed.
-    """
-
-    def __init__(self, port: int, per_s: int) -> None:
-        self._callers = [Caller(port, _PATIENCE_S) for _ in range(_BEAT)]
-        self._beat_s = _BEAT / per_s
-        self._is_over = threading.Event()
-        self._thread = threading.Thread(target=self._run)
-        self.delays_ms: list[float] = []
-
-    def __enter__(self) -> "Metronome":
-        self._thread.start()
-        time.sleep(0.3)
-        self.delays_ms.clear()
-        return self
-
-    def __exit__(self, *_: object) -> None:
-        self._is_over.set()
-        self._thread.join()
-        for caller in self._callers:
-            caller.close()
-
-    def _run(self) -> None:
-        sockets = [caller.socket for caller in self._callers]
-        request = b"*2\r\n$3\r\nGET\r\n$5\r\nkey:7\r\n"
-        due_s = time.perf_counter()
-        while not self._is_over.is_set():
-            due_s += self._beat_s
-            rest_s = due_s - time.perf_counter()
-            if rest_s > 0:
-                time.sleep(rest_s)
-            for each in sockets:
-                each.sendall(request)
-            for each in sockets:
-                each.recv(256)
-                self.delays_ms.append(max(0.0, time.perf_counter() - due_s) * 1000)
-
-    def p99(self) -> float:
-        """The 99th percentile."""
-        return statistics.quantiles(self.delays_ms, n=100)[98] if len(self.delays_ms) > 1 else 0.0
-
-
-def _felt(port: int, name: str, action: Callable[[], object], scale: Scale) -> Figures:
-    """The median over several times: a single one depends on a few milliseconds."""
-    percentiles, stalls = [], []
-    for _ in range(scale.repeats):
-        with Metronome(port, _STEADY_PER_S) as metronome:
-            ends_s = time.perf_counter() + scale.felt_s
-            action()
-            time.sleep(max(0.0, ends_s - time.perf_counter()))
-        percentiles.append(metronome.p99())
-        stalls.append(max(metronome.delays_ms))
-    return {
-        f"GET p99 during {name}, ms": statistics.median(percentiles),
-        f"worst stall during {name}, ms": statistics.median(stalls),
-    }
-
-
-# --- the measurements ----------------------------------------------------------------------------
-
-
-def _child_is_done(caller: Caller) -> bool:
-    facts = _info(caller, "persistence")
-    return facts["rdb_bgsave_in_progress"] == facts["aof_rewrite_in_progress"] == "0"
-
-
 def measure_files(command: Sequence[str], scale: Scale) -> Figures:
-    """Save and load a snapshot, and measure the latency meanwhile."""
-    with _served(command) as (server, caller):
+    """Save and load a snapshot."""
+    with _served(command) as (_, caller):
         _fill(caller, scale)
         started_s = time.perf_counter()
         caller.call("SAVE")
@@ -185,16 +93,7 @@ def measure_files(command: Sequence[str], scale: Scale) -> Figures:
         started_s = time.perf_counter()
         caller.call("DEBUG", "RELOAD", "NOSAVE")
         figures["load, s"] = time.perf_counter() - started_s
-
-        def run_child(order: str) -> None:
-            caller.call(order)
-            _wait(order, lambda: _child_is_done(caller))
-
-        figures |= _felt(server.port, "BGSAVE", partial(run_child, "BGSAVE"), scale)
-        caller.call("CONFIG", "SET", "appendonly", "yes")
-        _wait("the first log", lambda: _child_is_done(caller))
-        rewrite = partial(run_child, "BGREWRITEAOF")
-        return figures | _felt(server.port, "BGREWRITEAOF", rewrite, scale)
+        return figures
 
 
 def measure_full_sync(command: Sequence[str], scale: Scale) -> Figures:
@@ -203,21 +102,10 @@ def measure_full_sync(command: Sequence[str], scale: Scale) -> Figures:
         server, caller = stack.enter_context(_served(command))
         _, replica = stack.enter_context(_served(command))
         _fill(caller, scale)
-
-        def follow() -> None:
-            replica.call("REPLICAOF", "127.0.0.1", server.port)
-            _wait("the copy", lambda: _info(replica, "replication")["master_link_status"] == "up")
-
         started_s = time.perf_counter()
-        follow()
-        figures = {"full sync, s": time.perf_counter() - started_s}
-
-        def follow_again() -> None:
-            replica.call("REPLICAOF", "NO", "ONE")
-            replica.call("SET", "own", "history")
-            follow()
-
-        return figures | _felt(server.port, "full sync", follow_again, scale)
+        replica.call("REPLICAOF", "127.0.0.1", server.port)
+        _wait("the copy", lambda: _info(replica, "replication")["master_link_status"] == "up")
+        return {"full sync, s": time.perf_counter() - started_s}
 
 
 def measure_log(command: Sequence[str], scale: Scale) -> Figures:

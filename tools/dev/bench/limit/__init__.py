@@ -1,0 +1,1 @@
+"""Whether `maxmemory` holds, and whether chores make clients wait."""

@@ -1,0 +1,199 @@
+"""`python -m clustrio.tools.dev.bench.limit`: memory and pauses, beside Redis and Valkey.
+
+Each row starts fresh servers. Memory is that of a server and its children, less that of the empty
+server. A bystander asks for a key once a millisecond, and a stall counts for each request that was
+due in it. The goals are those of the last server. Only for Linux.
+"""
+
+import argparse
+import json
+import os
+import re
+import shlex
+import signal
+import sys
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from attrs import asdict, evolve, frozen
+
+from ....common.wire import CallError
+from ....local.server_process import CLUSTRIO, StartError
+from ..failover import render
+from ..measure import installed_engines
+from . import sizes, waits
+from .container import survive
+from .trial import MB, Figure, Row, Scale, Trial
+
+ROWS: Final = (*sizes.ROWS, *waits.ROWS)
+_QUICK: Final = Scale(limit_bytes=100 * MB, keys=500_000, seconds=4.0)
+Servers = Mapping[str, Sequence[str]]
+
+
+@frozen
+class Line:
+    """One figure of all servers that have it."""
+
+    row: str
+    unit: str
+    values: dict[str, float]
+    goal: str
+    met: bool | None
+
+
+def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="python -m clustrio.tools.dev.bench.limit", description=__doc__
+    )
+    add = parser.add_argument
+    add("--quick", action="store_true", help="100 MB, 500,000 keys, 4 s, and fewer rows")
+    add("--only", default="", metavar="PATTERN", help="matching rows, such as 'flush|^memory'")
+    add("--list", action="store_true", help="print the names of the rows")
+    add(
+        "--server",
+        action="append",
+        help="redis, valkey, clustrio or a command; may be repeated (default: these three)",
+    )
+    add("--maxmemory", type=int, metavar="MB", help="the limit of a cache (default: 300)")
+    add("--keys", type=int, help="the keys in rows without a limit (default: 8 million)")
+    add("--seconds", type=float, help="of endless loads (default: 20; in a container: 600)")
+    add(
+        "--container",
+        type=int,
+        metavar="MB",
+        help="instead of the rows: whether the servers survive in a control group of this size, "
+        "with the limit that `maxmemory auto` chooses; needs root",
+    )
+    form = parser.add_mutually_exclusive_group()
+    form.add_argument("--json", action="store_true", help="print one JSON object")
+    form.add_argument("--markdown", action="store_true", help="print a table for a README")
+    return parser.parse_args(arguments)
+
+
+def _tell(text: str) -> None:
+    print(text, file=sys.stderr, flush=True)
+
+
+def _servers(names: Sequence[str]) -> Servers:
+    servers: dict[str, Sequence[str]] = {}
+    for name in names:
+        if name == "clustrio":
+            servers[name] = CLUSTRIO
+        elif name not in ("redis", "valkey"):
+            servers[name] = shlex.split(name)
+        elif installed := installed_engines(f"{name}-server=*"):
+            servers[name] = max(installed, key=lambda command: _version(Path(command[0])))
+        else:
+            _tell(f"{name} is left out: python -m clustrio.tests.support.engines installs it")
+    return servers
+
+
+def _version(program: Path) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", program.parents[1].name)]
+
+
+def _line(row: str, figure: Figure, values: dict[str, float], judged: str) -> Line:
+    others = [value for name, value in values.items() if name != judged]
+    met = figure.is_met(values[judged], others) if judged in values else None
+    return Line(row, figure.unit, values, figure.goal, met)
+
+
+def _measure(rows: Sequence[Row], servers: Servers, scale: Scale) -> Iterator[Line]:
+    for number, row in enumerate(rows, 1):
+        _tell(f"{number}/{len(rows)} {row.name}")
+        found: dict[str, Sequence[float]] = {}
+        for name, command in servers.items():
+            started_s = time.monotonic()
+            try:
+                with Trial(command, scale) as trial:
+                    found[name] = row.measure(trial)
+            except CallError as refusal:
+                if command == CLUSTRIO or "unknown command" not in str(refusal):
+                    raise
+                continue
+            shown = ", ".join(map(_number, found[name]))
+            _tell(f"    {name}: {shown} (measured in {time.monotonic() - started_s:.0f} s)")
+        for index, figure in enumerate(row.figures):
+            values = {name: each[index] for name, each in found.items()}
+            yield _line(row.name, figure, values, [*servers][-1])
+
+
+def _measure_container(options: argparse.Namespace, servers: Servers) -> Iterator[Line]:
+    maxmemory = f"{options.maxmemory}mb" if options.maxmemory else "auto"
+    found: dict[str, dict[str, float]] = {}
+    # The others get the limit that the last server has chosen.
+    for name, command in reversed([*servers.items()]):
+        _tell(f"{name} with maxmemory {maxmemory}")
+        seconds = options.seconds or (30 if options.quick else 600)
+        found[name] = survive(command, options.container * MB, maxmemory, seconds, _tell)
+        maxmemory = str(round(found[name]["maxmemory, MB"] * MB))
+    goals = (
+        Figure("maxmemory, MB", at_least=0.75 * options.container),
+        Figure("processes killed", at_most=0),
+    )
+    for unit in dict.fromkeys(unit for figures in found.values() for unit in figures):
+        figure = next((each for each in goals if each.unit == unit), Figure(unit))
+        values = {name: found[name][unit] for name in servers if unit in found[name]}
+        yield _line(f"a container of {options.container} MB", figure, values, [*servers][-1])
+
+
+def _number(value: float) -> str:
+    return f"{value:,.0f}" if value >= 100 else f"{round(value, 2):.3g}"
+
+
+def _table(lines: Sequence[Line], servers: Servers) -> list[Sequence[str]]:
+    table: list[Sequence[str]] = [("", "", *servers, "goal", "")]
+    for previous, line in zip([None, *lines], lines, strict=False):
+        name = "" if previous and previous.row == line.row else line.row
+        values = [_number(line.values[each]) if each in line.values else "-" for each in servers]
+        verdict = {None: "", True: "met", False: "missed"}[line.met]
+        table.append((name, line.unit, *values, line.goal, verdict))
+    return table
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """The exit code is 0 whatever the figures are, and 1 if a measurement has failed."""
+    options = _parse(arguments)
+    rows = [row for row in ROWS if re.search(options.only, row.name, re.I)]
+    if options.quick and not options.only:
+        rows = [row for row in rows if row.is_quick]
+    if options.list:
+        print("\n".join(row.name for row in rows))
+        return 0
+    servers = _servers(options.server or ("redis", "valkey", "clustrio"))
+    if not rows or not servers:
+        _tell("nothing to measure: --list shows the rows")
+        return 1
+    given = {
+        "limit_bytes": (options.maxmemory or 0) * MB,
+        "keys": options.keys,
+        "seconds": options.seconds,
+    }
+    scale = evolve(_QUICK if options.quick else Scale(), **{k: v for k, v in given.items() if v})
+    # Servers start as for a user, whose first start creates the bytecode cache.
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    lines: list[Line] = []
+    exit_code = 0
+    try:
+        # What has been measured before a failure is still printed.
+        lines.extend(
+            _measure_container(options, servers)
+            if options.container
+            else _measure(rows, servers, scale)
+        )
+    except (StartError, CallError, OSError, EOFError, KeyboardInterrupt) as failure:
+        _tell(str(failure) or "interrupted")
+        exit_code = 1
+    if options.json:
+        print(json.dumps({"servers": [*servers], "figures": [*map(asdict, lines)]}, indent=2))
+    elif lines:
+        print(render(_table(lines, servers), is_markdown=options.markdown))
+    return exit_code
+
+
+if __name__ == "__main__":
+    # Folders and control groups are removed then, too.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    sys.exit(main())

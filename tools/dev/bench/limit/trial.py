@@ -1,0 +1,167 @@
+"""What all rows share: a fresh server, a gauge for its memory, and the form of a result."""
+
+import threading
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack, closing, contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from attrs import frozen
+
+from .....node.client.nodes import fields_of
+from ....common.wire import Caller, CallError
+from ....local.server_process import ServerProcess, StartError
+from ....local.shape import HOST
+from .loads import PATIENCE_S, Load, Writer
+
+MB: Final = 1 << 20
+_OPTIONS: Final = ("--repl-diskless-sync-delay", "0", "--maxmemory-policy", "allkeys-lru")
+
+
+@frozen
+class Scale:
+    limit_bytes: int = 300 * MB
+    #: The size of the data in rows without a limit.
+    keys: int = 8_000_000
+    #: The duration of loads that have no end of their own.
+    seconds: float = 20.0
+
+
+@frozen
+class Figure:
+    """A result of a row, and its goal."""
+
+    unit: str
+    at_most: float | None = None
+    at_least: float | None = None
+    #: Whether the goal is a multiple of the lowest figure of the other servers.
+    is_relative: bool = False
+
+    def is_met(self, value: float, others: Sequence[float]) -> bool | None:
+        """None if there is nothing to compare with."""
+        if self.at_least is not None:
+            return value >= self.at_least
+        if self.at_most is None or (self.is_relative and not others):
+            return None
+        return value <= self.at_most * (min(others) if self.is_relative else 1)
+
+    @property
+    def goal(self) -> str:
+        if self.at_least is not None:
+            return f"≥ {self.at_least:,.0f}"
+        if self.at_most is None:
+            return ""
+        return f"≤ {self.at_most:g}" + " x the best other" * self.is_relative
+
+
+@frozen
+class Row:
+    name: str
+    figures: tuple[Figure, ...]
+    #: Returns a value for each figure.
+    measure: Callable[["Trial"], Sequence[float]]
+    is_quick: bool = True
+
+
+def _kilobytes(path: str, *names: str) -> int:
+    lines = Path(path).read_text().splitlines()
+    return sum(int(line.split()[1]) for line in lines if line.startswith(names))
+
+
+def memory_of(pid: int) -> int:
+    """The memory of a process and its children that no file backs; shared pages count once."""
+    children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+    if not children:
+        # Unlike the proportional size, this is known without a walk over all pages.
+        return 1024 * _kilobytes(f"/proc/{pid}/status", "RssAnon:", "RssShmem:")
+    total = 0
+    # A child that ends in between would otherwise leave its share to be counted twice.
+    for each in (pid, *children):
+        with suppress(ProcessLookupError, FileNotFoundError):
+            total += _kilobytes(f"/proc/{each}/smaps_rollup", "Pss_Anon:", "Pss_Shmem:")
+    return 1024 * total
+
+
+@contextmanager
+def watched_memory(pid: int) -> Iterator[list[int]]:
+    """Samples of the memory of a process, until the block or the process ends."""
+    samples, is_over = [memory_of(pid)], threading.Event()
+
+    def watch() -> None:
+        with suppress(ProcessLookupError, FileNotFoundError):
+            while not is_over.wait(0.02):
+                samples.append(memory_of(pid))
+
+    thread = threading.Thread(target=watch)
+    thread.start()
+    try:
+        yield samples
+    finally:
+        is_over.set()
+        thread.join()
+
+
+def wait_until(is_so: Callable[[], bool], at_most_s: float | None = None) -> float:
+    """Returns the seconds it took. Without a time limit, a very long wait is an error."""
+    started_s = time.monotonic()
+    while not is_so() and time.monotonic() - started_s < (at_most_s or float("inf")):
+        if time.monotonic() - started_s > PATIENCE_S:
+            raise StartError(f"the server has not finished after {PATIENCE_S:.0f} s")
+        time.sleep(0.01)
+    return time.monotonic() - started_s
+
+
+class Trial(ExitStack):
+    """A fresh server; it ends with the `with` block, like its replicas and connections."""
+
+    def __init__(self, command: Sequence[str], scale: Scale, prefix: Sequence[str] = ()) -> None:
+        super().__init__()
+        self.command, self.scale = command, scale
+        self.server = self.enter_context(ServerProcess([*prefix, *command], _OPTIONS))
+        self.call = self.enter_context(closing(Caller(self.server.port, PATIENCE_S))).call
+        self.empty_bytes = memory_of(self.server.pid)
+        # Only servers that were built with jemalloc accept this.
+        with suppress(CallError):
+            self.call("CONFIG", "SET", "activedefrag", "yes")
+
+    def configure(self, name: str, value: str | int) -> None:
+        self.call("CONFIG", "SET", name, value)
+
+    def info(self, section: str) -> dict[str, str]:
+        reply = self.call("INFO", section)
+        assert isinstance(reply, bytes)
+        return fields_of(reply.decode())
+
+    def key_count(self) -> int:
+        count = self.call("DBSIZE")
+        assert isinstance(count, int)
+        return count
+
+    def grown_bytes(self) -> int:
+        """The memory beyond that of the empty server."""
+        return memory_of(self.server.pid) - self.empty_bytes
+
+    def writer(self, load: Load) -> Writer:
+        return self.enter_context(closing(Writer(self.server.port, load)))
+
+    def has_saved(self) -> bool:
+        """Whether no snapshot or rewrite is under way; raises if the last one has failed."""
+        facts = self.info("persistence")
+        busy = ("rdb_bgsave_in_progress", "aof_rewrite_in_progress", "aof_rewrite_scheduled")
+        if any(facts[name] != "0" for name in busy):
+            return False
+        if not facts["rdb_last_bgsave_status"] == facts["aof_last_bgrewrite_status"] == "ok":
+            raise StartError("a snapshot or a rewrite has failed")
+        return True
+
+    def spare(self) -> "Trial":
+        """Another server of the same kind."""
+        return self.enter_context(Trial(self.command, self.scale))
+
+    def follow(self, primary: "Trial") -> None:
+        self.call("REPLICAOF", HOST, primary.server.port)
+
+    def has_copy(self) -> bool:
+        """Whether this replica has loaded the data of its primary."""
+        return self.info("replication")["master_link_status"] == "up"
