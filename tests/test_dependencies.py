@@ -19,6 +19,7 @@ SERVER = ("slots", "gossip", "node")
 ALL = (*SERVER, "tools")
 #: Imported where it is there: what a user of LocalCluster or `clustrio.Cache` brings along.
 BROUGHT_ALONG = {"redis", "pytest", "Django", "SQLAlchemy", "Flask-Caching"}
+BROUGHT_ALONG |= {"pydantic", "pydantic_core"}
 #: Imported by `clustrio.Cache`, which has an extra of its own; the first also by coroutines that
 #: load missing keys.
 CACHE = {"anyio", "msgspec"}

@@ -5,13 +5,25 @@ again if it has ended, and in a process that was forked: threads and connections
 """
 
 import functools
+import inspect
 import os
 import threading
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from concurrent.futures import CancelledError, Future
 from contextlib import AbstractContextManager, suppress
 from operator import attrgetter
-from typing import Any, Final, Generic, ParamSpec, Protocol, TypeVar, cast
+from typing import (
+    Any,
+    Concatenate,
+    Final,
+    Generic,
+    ParamSpec,
+    Protocol,
+    Self,
+    TypeVar,
+    cast,
+    overload,
+)
 from weakref import WeakSet
 
 import anyio
@@ -28,6 +40,7 @@ from .opened import OpenCache
 from .policy import Stats
 
 P = ParamSpec("P")
+Q = ParamSpec("Q")
 R = TypeVar("R")
 T = TypeVar("T")
 A = TypeVar("A", bound=Callable[[], Iterable[object]])
@@ -183,6 +196,26 @@ class BlockingCached(Generic[P, R]):
     def __init__(self, loop: Loop, cached: Cached[P, R]) -> None:
         self._loop = loop
         self._cached = cached
+
+    @overload
+    def __get__(self, instance: None, owner: type) -> Self: ...
+    @overload
+    def __get__(
+        self: "BlockingCached[Concatenate[T, Q], R]", instance: T, owner: type
+    ) -> "BlockingCached[Q, R]": ...
+    def __get__(self, instance: Any, owner: type = object) -> "BlockingCached[..., R]":
+        """Bind a method to its object."""
+        cached: Cached[..., R] = self._cached
+        return (
+            self
+            if instance is None
+            else BlockingCached(self._loop, cached.__get__(instance, owner))
+        )
+
+    @property
+    def __signature__(self) -> inspect.Signature:
+        """That of the function, which frameworks such as FastAPI inspect."""
+        return inspect.signature(self._cached, eval_str=True)
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """The value for these arguments."""

@@ -25,6 +25,7 @@ from .policy import Policy, Stats, metrics_text
 from .reading import reader
 from .servers import parsed
 from .store import Options
+from .values import Codec, Hook
 from .watches import Copies
 
 P = ParamSpec("P")
@@ -119,19 +120,18 @@ class Cache:
         absent_if: Errors = (),
         down_if: Errors = (),
         compress: int | None = None,
+        encode: Hook | None = None,
+        decode: Hook | None = None,
     ) -> Callable[[Callable[P, Awaitable[R]]], Cached[P, R]]:
-        """A decorator: keep what an async function returns.
+        """A decorator: keep what an async function or method returns.
 
         key: names the key, with the function's arguments: "user:{id}", "page:{page.number}".
-        ttl: how long a value is fresh; up to a tenth less, so that not all expire together. It may
-            depend on the value: `ttl=lambda token: token.expires_in`.
+        ttl: how long a value is fresh, or a function of the value; less a random tenth at most.
         stale: how much longer it is used while its loader is slow or fails.
         absent: how long `ABSENT` is kept.
         tags: `cache.forget_tag` ends all values that carry a tag, such as "team:{result.team}".
-        local: keep copies in this process, up to this age. The servers report changes; the age only
-            limits the damage if such a report is lost.
-        hot: the same, but only for keys that are read so often that their node asks for it. Only
-            Clustrio's nodes do.
+        local: keep copies in this process until the servers report a change, or up to this age.
+        hot: the same, but only for the keys that Clustrio's nodes report as hot.
         soft: how long a caller waits for a new value if there is a stale one.
         hard: how long a caller waits at all. The load continues.
         pause: the time after a failed load until the next attempt.
@@ -140,6 +140,7 @@ class Cache:
         absent_if: errors that mean `ABSENT`: a class, a tuple of them, or a function of the error.
         down_if: errors that are outages, besides timeouts and errors of connections.
         compress: compress values from this size on, in bytes.
+        encode, decode: convert values of any other type to bytes or built-in types, and back.
         early: how early values are refreshed, in multiples of what a load takes; 0 means never.
         """
         policy = Policy(
@@ -155,6 +156,7 @@ class Cache:
             is_absent=matcher("absent_if", absent_if),
             is_down=outage_or(matcher("down_if", down_if)),
             compress=compress,
+            copies_only_hot=local is None,
         )
         age = hot if local is None else local
         if age is not None and self._opened.options.reads > 1:
@@ -162,9 +164,8 @@ class Cache:
 
         def decorate(function: Callable[P, Awaitable[R]]) -> Cached[P, R]:
             copies = None if age is None else Copies(milliseconds(age) / 1000, local_max)
-            cached = Cached(
-                self._opened, function, key, policy, tags, copies, keeps_only_hot=local is None
-            )
+            codec = Codec(function, encode, decode)
+            cached = Cached(self._opened, function, key, policy, codec, tags, copies)
             self._stats[key] = cached.stats
             return cached
 

@@ -71,7 +71,8 @@ class Load:
     """What to load, and how to store it."""
 
     run: Callable[[], Awaitable[object]]
-    describe: Callable[[object], Awaitable[Result]]
+    #: Called after `run` has returned.
+    describe: Callable[[], Awaitable[Result]]
     pause_ms: int
 
 
@@ -140,7 +141,7 @@ class Flights:
 
     async def _fill(self, flight: Flight, lease: Lease, load: Load, began_at: float) -> None:
         try:
-            result = await load.describe(flight.result)
+            result = await load.describe()
             if result.tags:
                 flight.tags_checked_at = time.monotonic()
             tags = await self._store.generations(result.tags, began_at)

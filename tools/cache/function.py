@@ -6,11 +6,13 @@ a lease. Rule: a value is only shared with callers who asked after the last chan
 
 import random
 import time
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Hashable, Iterable, Mapping, Sequence
+from copy import copy as shallow_copy
 from functools import partial
 from itertools import islice
 from operator import attrgetter
-from typing import Any, Generic, ParamSpec, TypeVar, cast
+from types import MethodType
+from typing import Any, Concatenate, Generic, ParamSpec, Self, TypeVar, cast, overload
 
 import anyio
 import msgspec
@@ -29,11 +31,14 @@ from .loaders import Call, Loader
 from .opened import OpenCache, PerOpening
 from .policy import Policy, Stats
 from .store import new_token
+from .values import Codec
 from .watches import Copies, Copy, Watch
 from .writing import Behind, Write
 
 P = ParamSpec("P")
+Q = ParamSpec("Q")
 R = TypeVar("R")
+S = TypeVar("S")
 W = TypeVar("W", bound=Write)
 
 
@@ -62,10 +67,9 @@ class Cached(Generic[P, R]):
         function: Callable[P, Awaitable[R]],
         template: str,
         policy: Policy,
+        codec: Codec,
         tags: Sequence[str] = (),
         copies: Copies | None = None,
-        *,
-        keeps_only_hot: bool = False,
     ) -> None:
         self.__wrapped__ = function
         self.__name__ = getattr(function, "__name__", template)
@@ -76,6 +80,10 @@ class Cached(Generic[P, R]):
         names = self._arguments.names
         self._template = Template(template, names)
         unused = names.keys() - self._template.names
+        #: The object that a method is bound to. All share its values, unless the key mentions it.
+        self._instance: tuple[object, ...] = ()
+        if self._arguments.is_method:
+            unused.discard(next(iter(names)))
         if forgotten := {name for name in unused if not name.startswith("_")}:
             raise ValueError(
                 f"{template!r} does not mention {', '.join(sorted(forgotten))}: different calls "
@@ -85,14 +93,29 @@ class Cached(Generic[P, R]):
             raise ValueError(f"{template!r}: local copies need a key that mentions all arguments")
         with_result = {**names, "result": None}
         templates = [Template(tag, with_result, is_quoted=False) for tag in tags]
-        self._loader = Loader(opened, function, policy, templates, self.stats)
+        self._loader = Loader(opened, function, codec, policy, templates, self.stats)
+        self._codec = codec
         self._policy = policy
         self._copies = copies
-        self._keeps_only_hot = keeps_only_hot
         self._together = PerOpening(opened, lambda: Together[Found](self._on_share))
         self._write: Write | None = None
         self._behind: Behind | None = None
         self._ids: Ids | None = None
+
+    @overload
+    def __get__(self, instance: None, owner: type) -> Self: ...
+    @overload
+    def __get__(
+        self: "Cached[Concatenate[S, Q], R]", instance: S, owner: type
+    ) -> "Cached[Q, R]": ...
+    def __get__(self, instance: object, owner: type | None = None) -> "Cached[..., R]":
+        """Bind a method to its object, so that `shop.product.forget(7)` works, too."""
+        if instance is None or self._instance or not self._arguments.is_method:
+            return self
+        bound = shallow_copy(self)
+        bound._instance = (instance,)
+        bound.__wrapped__ = MethodType(self.__wrapped__, instance)
+        return bound
 
     # --- what people call ---------------------------------------------------------------------
 
@@ -163,7 +186,8 @@ class Cached(Generic[P, R]):
                 hard_ms=every_ms,
                 is_absent=lambda error: False,
             )
-            bits = Cached(self._opened, builder(load), name, policy)
+            build = builder(load)
+            bits = Cached(self._opened, build, name, policy, Codec(build))
             young = self._opened.options.key(f"young {name}")
             self._ids = Ids(self._opened, bits, young, every_ms / 1000)
             self._opened.serve(self._ids)
@@ -204,7 +228,7 @@ class Cached(Generic[P, R]):
                     limit=limit,
                     replicas=self._opened.options.writes - 1 if replicas is None else replicas,
                     decode_id=msgspec.msgpack.Decoder(id_type).decode,
-                    decode_value=self._loader.decode,
+                    codec=self._codec,
                 )
                 self._opened.serve(self._behind)
             return function
@@ -238,6 +262,8 @@ class Cached(Generic[P, R]):
             await self._behind.flush()
 
     def _check_one_argument(self, user: str) -> None:
+        if self._arguments.is_method:
+            raise TypeError(f"{self.__name__} is a method: {user} needs a plain function")
         if len(self._arguments.names) != 1:
             raise TypeError(f"{self.__name__} takes more than one argument: {user} needs one")
 
@@ -251,12 +277,17 @@ class Cached(Generic[P, R]):
         """The local copy, if there is a valid one; any thread may ask."""
         if self._copies is None or kwargs:
             return None
-        copy = self._copies.find(args)
+        copy = self._copies.find(self._call(args, {}).key if self._arguments.is_method else args)
         if copy is not None:
             self.stats.local_hits += 1
         return copy
 
+    def _identity(self, call: Call) -> Hashable:
+        """What a local copy is kept under. The object of a method may change, or have no hash."""
+        return call.key if self._arguments.is_method else call.args
+
     def _call(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> Call:
+        args = (*self._instance, *args)
         values = self._arguments.bound(args, kwargs)
         name = self._template.render(values)
         options = self._opened.options
@@ -291,7 +322,7 @@ class Cached(Generic[P, R]):
         """Read the servers until they have a value, or give us the right to load one."""
         store = self._opened.store
         may_keep = self._copies is not None and not call.kwargs
-        is_hot = not self._keeps_only_hot
+        is_hot = not self._policy.copies_only_hot
         asked_at = time.monotonic()
         entry = await store.agreed(call.key)
         while True:
@@ -347,7 +378,7 @@ class Cached(Generic[P, R]):
                     f"loading {call.key.decode()!r} has just failed with "
                     f"{msgspec.msgpack.decode(entry.body.payload)}; the next attempt follows soon"
                 )
-            value = ABSENT if entry.kind is Kind.ABSENT else self._loader.decode(entry.body.payload)
+            value = ABSENT if entry.kind is Kind.ABSENT else self._codec.decode(entry.body.payload)
         except (msgspec.DecodeError, RecursionError):
             # Stored by another version of the program, with another type, or by another program.
             return None
@@ -362,7 +393,8 @@ class Cached(Generic[P, R]):
             state = "refresh started"
             self._opened.start(partial(self._refresh, call, entry))
         if self._copies is not None and reading.is_tracked:
-            self._copies.keep(call.args, value, entry.fresh_ms / 1000, reading.watches)
+            fresh_s = entry.fresh_ms / 1000
+            self._copies.keep(self._identity(call), value, fresh_s, reading.watches)
         return Found(value, _described("fresh", entry, state))
 
     async def _stale(self, call: Call, entry: Entry, value: object, reading: _Reading) -> Found:
@@ -377,7 +409,8 @@ class Cached(Generic[P, R]):
                 state = "refresh failed"
         if self._copies is not None and reading.is_tracked:
             # It ends with the refresh. If that fails, the next one follows the pause.
-            self._copies.keep(call.args, value, self._policy.pause_ms / 1000, reading.watches)
+            pause_s = self._policy.pause_ms / 1000
+            self._copies.keep(self._identity(call), value, pause_s, reading.watches)
         self.stats.stale_hits += 1
         oldest_s = max(self.stats.oldest_stale_s, entry.age_ms / 1000)
         self.stats.oldest_stale_s = oldest_s

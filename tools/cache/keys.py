@@ -126,6 +126,7 @@ class Arguments:
         types = typing.get_type_hints(function)
         #: With their declared types.
         self.names = {name: types.get(name, typing.Any) for name in self._signature.parameters}
+        self.is_method = next(iter(self.names), None) in ("self", "cls")
         kinds = {parameter.kind for parameter in self._signature.parameters.values()}
         self._may_be_positional = kinds <= _POSITIONAL
 

@@ -1,24 +1,23 @@
 """The loader of one cached function: what it is given, and how its results are stored."""
 
 import random
-import typing
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from functools import partial
-from types import UnionType
-from typing import Any, Final, Union
+from typing import Final
 
 import anyio.to_thread
 import msgspec
 from attrs import frozen
 
 from .batches import Batches
-from .entries import ABSENT, Absent, compressed, decompressed_untrusted
+from .entries import ABSENT, compressed
 from .errors import LOG, CacheError
 from .flights import Load, Result
 from .guards import Guard
 from .keys import Template
 from .opened import OpenCache, PerOpening
 from .policy import Policy, Stats
+from .values import Codec
 
 #: Values stored together would otherwise expire together.
 _JITTER: Final = 0.1
@@ -42,6 +41,7 @@ class Loader:
         self,
         opened: OpenCache,
         function: Callable[..., Awaitable[object]],
+        codec: Codec,
         policy: Policy,
         tags: Sequence[Template],
         stats: Stats,
@@ -50,8 +50,7 @@ class Loader:
         self._policy = policy
         self._tags = tags
         self._stats = stats
-        self._declared = _stored_type(function)
-        self._decode = msgspec.msgpack.Decoder(self._declared).decode
+        self._codec = codec
         self._has_warned = False
         self._guard = PerOpening(
             opened,
@@ -65,10 +64,6 @@ class Loader:
     def batches(self) -> Batches | None:
         """Where values wait to be loaded together."""
         return None if self.load_many is None else self._batches.get()
-
-    def decode(self, payload: bytes | msgspec.Raw) -> object:
-        """A value as it was stored; raises DecodeError if it is of another type."""
-        return self._decode(decompressed_untrusted(payload))
 
     async def _call_many(self, arguments: list[object]) -> Mapping[object, object]:
         assert self.load_many is not None
@@ -107,41 +102,48 @@ class Loader:
 
     def load(self, call: Call, run: Callable[[], Awaitable[object]]) -> Load:
         """How to get a value, and to store it."""
-        return Load(run, partial(self._result, call), self._policy.pause_ms)
+        loaded: object = None
+        payload = b""
 
-    async def _result(self, call: Call, value: object) -> Result:
+        async def get() -> object:
+            nonlocal loaded, payload
+            loaded = await run()
+            if loaded is ABSENT:
+                return ABSENT
+            payload = self._codec.encode(loaded)
+            return self._as_stored(loaded, payload)
+
+        return Load(get, lambda: self._result(call, loaded, payload), self._policy.pause_ms)
+
+    async def _result(self, call: Call, value: object, payload: bytes) -> Result:
         values = {**call.values, "result": value}
         if value is ABSENT:
             tags = [tag.render(values) for tag in self._tags if "result" not in tag.names]
             return Result(msgspec.msgpack.encode(None), self._policy.absent_ms, 0, tags)
         tags = [tag.render(values) for tag in self._tags]
-        payload = msgspec.msgpack.encode(value)
-        self._check(payload)
         if self._policy.compress is not None and len(payload) >= self._policy.compress:
             payload = await anyio.to_thread.run_sync(compressed, payload)
         ttl_ms = round(self._policy.ttl_ms(value) * (1 - _JITTER * random.random()))
         return Result(payload, ttl_ms, self._policy.stale_ms, tags)
 
-    def _check(self, payload: bytes) -> None:
-        """Warn once about values that will be loaded again and again."""
-        if self._has_warned:
-            return
+    def _as_stored(self, value: object, payload: bytes) -> object:
+        """What a hit will return, so that a miss returns the same."""
+        codec = self._codec
         try:
-            self.decode(payload)
+            stored = codec.decode(payload)
         except (msgspec.DecodeError, RecursionError) as failure:
-            self._has_warned = True
-            LOG.warning(
-                "%s returns what is no %s, so the cache cannot use it: %s",
-                getattr(self._function, "__qualname__", self._function),
-                getattr(self._declared, "__name__", self._declared),
-                failure,
+            self._warn(f"what is no {codec.type_name}, so the cache cannot use it: {failure}")
+            return value
+        # What needs hooks may have no equality, and NaN differs from itself.
+        is_equal = self._has_warned or codec.has_hooks or stored == value
+        if not is_equal and repr(stored) != repr(value):
+            self._warn(
+                "a value that changes when it is stored, and callers get the changed one: "
+                "declare its exact type, so that dates, tuples and classes come back as such"
             )
+        return stored
 
-
-def _stored_type(function: Callable[..., object]) -> Any:
-    """What the function says that it returns, without `Absent`."""
-    declared = typing.get_type_hints(function).get("return", typing.Any)
-    if typing.get_origin(declared) in (Union, UnionType):
-        kept = [each for each in typing.get_args(declared) if each is not Absent]
-        return Union[tuple(kept)]  # noqa: UP007 - built when the program runs
-    return declared
+    def _warn(self, what: str) -> None:
+        if not self._has_warned:
+            self._has_warned = True
+            LOG.warning("%s returns %s", self._codec.function_name, what)

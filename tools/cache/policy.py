@@ -45,6 +45,8 @@ class Policy:
     is_down: Callable[[Exception], bool]
     #: From which size on values are compressed, in bytes.
     compress: int | None
+    #: Local copies are kept only of the keys that a node reports as hot.
+    copies_only_hot: bool = False
 
 
 @define

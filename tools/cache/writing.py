@@ -22,8 +22,10 @@ from .entries import ABSENT
 from .errors import LOG, QueueFullError
 from .locks import held, in_turns
 from .opened import OpenCache
+from .values import Codec
 
-#: Takes the new values by argument; None for what was deleted.
+#: Takes the new values by argument; None for what was deleted.from .values import Codec
+
 Write = Callable[[Any], Awaitable[None]]
 
 _PARTS: Final = 16
@@ -94,7 +96,7 @@ class Behind:
     #: How many replicas must have a change before `set` returns.
     replicas: int
     decode_id: Callable[[bytes], object]
-    decode_value: Callable[[bytes], object]
+    codec: Codec
     #: For changes that were refused: when to try again, and the pause after that.
     _refused: dict[bytes, tuple[float, float]] = field(factory=dict)
     _failures: int = 0
@@ -106,7 +108,7 @@ class Behind:
 
     async def change(self, key: bytes, argument: object, value: object) -> None:
         """Put a change into the queue."""
-        payload = _DELETED if value is ABSENT else msgspec.msgpack.encode(value)
+        payload = _DELETED if value is ABSENT else self.codec.encode(value)
         id = msgspec.msgpack.encode(argument)
         most = max(1, self.limit // _PARTS)
         reply = await self.opened.store.change(
@@ -126,7 +128,7 @@ class Behind:
         found = await self.opened.store.call(values, ["HGET", values, id])
         if not isinstance(found, bytes):
             return await load()
-        return ABSENT if found == _DELETED else self.decode_value(found)
+        return ABSENT if found == _DELETED else self.codec.decode(found)
 
     async def run(self) -> None:
         """Write what is due, for as long as the cache is open."""
@@ -189,7 +191,7 @@ class Behind:
                 self._refused.pop(change.id, None)
 
     def _value(self, change: _Change) -> object:
-        return None if change.payload == _DELETED else self.decode_value(change.payload)
+        return None if change.payload == _DELETED else self.codec.decode(change.payload)
 
     def _tag(self, part: int) -> bytes:
         return self.opened.options.key(f"{{{self.name}/{part}}}")

@@ -1,0 +1,204 @@
+"""What cached functions can return, and methods as cached functions."""
+
+import inspect
+import math
+from array import array
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from datetime import datetime, timedelta, timezone
+from decimal import Decimal
+from pathlib import Path
+from typing import Any
+from uuid import UUID
+
+import pytest
+from pydantic import BaseModel, ConfigDict, Field, HttpUrl, SecretStr, computed_field
+
+from clustrio import ABSENT, Absent, Cache
+
+NOON = datetime(2026, 1, 2, 12, tzinfo=timezone(timedelta(hours=2)))
+
+
+class Product(BaseModel):
+    id: int
+    name: str = "teapot"
+
+
+class Awkward(BaseModel):
+    """All that JSON or a naive conversion would lose."""
+
+    model_config = ConfigDict(strict=True, extra="forbid")
+    full_name: str = Field(validation_alias="in", serialization_alias="out")
+    at: datetime = NOON
+    price: Decimal = Decimal("1.10")
+    picture: bytes = b"\xff\x00"
+    limit: float = math.inf
+    sizes: dict[int, tuple[UUID, frozenset[str]]] = {1: (UUID(int=7), frozenset("a"))}
+    link: HttpUrl = HttpUrl("https://example.org/a")
+    path: Path = Path("a/b")
+    parts: "list[Awkward]" = []
+
+    @computed_field
+    def doubled(self) -> Decimal:
+        return 2 * self.price
+
+
+@dataclass
+class Page:
+    products: list[Product]
+
+
+class Opaque:
+    pass
+
+
+@dataclass
+class HoldsOpaque:
+    things: list[Opaque]
+
+
+class AllowsOpaque(BaseModel):
+    model_config = ConfigDict(arbitrary_types_allowed=True)
+    thing: Opaque
+
+
+class Login(BaseModel):
+    password: SecretStr | None
+
+
+@pytest.fixture
+async def cache() -> AsyncIterator[Cache]:
+    async with Cache("memory:") as cache:
+        yield cache
+
+
+def returning(declared: object, value: object) -> Callable[[], Awaitable[Any]]:
+    async def function() -> Any:
+        return value
+
+    function.__annotations__["return"] = declared
+    return function
+
+
+AWKWARD = Awkward.model_validate({"in": "a", "parts": [Awkward.model_validate({"in": "b"})]})
+
+
+@pytest.mark.parametrize(
+    ("declared", "value"),
+    [
+        (Product, Product(id=1)),
+        (Product | Absent, ABSENT),
+        (Product | None, None),
+        (list[Product], [Product(id=1), Product(id=2)]),
+        (dict[int, Product], {1: Product(id=1)}),
+        (Product | Awkward, AWKWARD),
+        (Page, Page([Product(id=1)])),
+        (tuple[Decimal, UUID, float], (Decimal("1.10"), UUID(int=7), math.nan)),
+    ],
+    ids=lambda each: type(each).__name__,
+)
+async def test_a_miss_and_a_hit_return_the_value(
+    cache: Cache, caplog: pytest.LogCaptureFixture, declared: object, value: object
+) -> None:
+    function = cache.of("value", ttl="1h")(returning(declared, value))
+    assert [repr(await function()).replace("TzInfo(7200)", repr(NOON.tzinfo)) for _ in "ab"] == [
+        repr(value)
+    ] * 2
+    assert (function.stats.loads, caplog.records) == (1, [])
+
+
+async def test_without_a_type_a_miss_returns_what_a_hit_will(
+    cache: Cache, caplog: pytest.LogCaptureFixture
+) -> None:
+    function = cache.of("value", ttl="1h")(returning(Any, {"price": Decimal(1), "pair": (1, 2)}))
+    assert await function() == await function() == {"price": "1", "pair": [1, 2]}
+    (record,) = caplog.records
+    assert "declare its exact type" in record.getMessage()
+
+
+@pytest.mark.parametrize(
+    ("declared", "why"),
+    [
+        (Opaque, "knows no Opaque"),
+        (dict[str, HoldsOpaque | None], "knows no Opaque"),
+        (AllowsOpaque, "Opaque"),
+        (tuple[Product, Opaque], "Opaque"),
+        (list[Login], "SecretStr would be readable"),
+        (HoldsOpaque | list[int] | set[int], "unions"),
+    ],
+)
+def test_a_type_that_cannot_be_stored_is_refused_at_once(declared: object, why: str) -> None:
+    with pytest.raises(TypeError, match=rf"(?s)cannot store what .*{why}.*encode=\.\.\., decode"):
+        Cache("memory:").of("value", ttl="1h")(returning(declared, None))
+
+
+async def test_an_undeclared_type_that_cannot_be_stored_says_what_to_do(cache: Cache) -> None:
+    with pytest.raises(TypeError, match=r"Opaque.*encode="):
+        await cache.of("value", ttl="1h")(returning(Any, Opaque()))()
+
+
+async def test_hooks_convert_any_type_also_for_changes_that_wait(cache: Cache) -> None:
+    saved: dict[int, Any] = {}
+
+    @cache.of("numbers:{id}", ttl="1h", encode=array.tobytes, decode=lambda data: array("i", data))
+    async def numbers(id: int) -> Any:
+        return array("i", [id])
+
+    @numbers.writer(behind="1h")
+    async def save(changes: Mapping[int, Any]) -> None:
+        saved.update(changes)
+
+    assert await numbers(1) == await numbers(1) == array("i", [1])
+    await numbers.set(2, array("i", [5]))
+    assert await numbers(2) == array("i", [5])
+    await numbers.flush()
+    assert (saved, numbers.stats.loads) == ({2: array("i", [5])}, 1)
+    with pytest.raises(TypeError, match="give both"):
+        cache.of("half", ttl="1h", encode=bytes)(returning(Opaque, None))
+
+
+async def test_what_another_version_has_stored_is_loaded_again(cache: Cache) -> None:
+    await cache.of("value", ttl="1h")(returning(str, "no product"))()
+    assert await cache.of("value", ttl="1h")(returning(Product, Product(id=1)))() == Product(id=1)
+
+
+async def test_methods_can_be_cached(cache: Cache) -> None:
+    @dataclass
+    class Shop:
+        tenant: str
+
+        @cache.of("shared:{id}", ttl="1h", local="1h")
+        async def shared(self, id: int) -> str:
+            return f"{self.tenant} {id}"
+
+        @cache.of("{self.tenant}:{id}", ttl="1h", local="1h")
+        async def own(self, id: int) -> str:
+            return f"{self.tenant} {id}"
+
+    ann, bob = Shop("ann"), Shop("bob")
+    for _ in range(3):
+        assert [await ann.shared(1), await bob.shared(id=1)] == ["ann 1", "ann 1"]
+        assert [await ann.own(1), await bob.own(1)] == ["ann 1", "bob 1"]
+    assert (await bob.shared.explain(1))[1] == (await bob.own.explain(1))[1] == "local copy"
+    await ann.shared.forget(1)
+    await bob.shared.set(2, "set")
+    assert await bob.shared.many([1, 2]) == {1: "bob 1", 2: "set"}
+    ann.tenant = "bob"
+    assert await ann.own(1) == await Shop.own(ann, 1) == "bob 1"
+    assert list(inspect.signature(ann.own).parameters) == ["id"]
+    with pytest.raises(TypeError, match="is a method"):
+        Shop.shared.writer()
+
+
+def test_blocking_methods_can_be_cached() -> None:
+    with Cache("memory:").blocking as cache:
+
+        class Shop:
+            @cache.of("product:{id}", ttl="1h")
+            def product(self, id: int) -> Product:
+                return Product(id=id)
+
+        assert Shop().product(1) == Shop().product(1) == Product(id=1)
+        Shop().product.forget(1)
+        assert Shop().product.explain(1)[1] == "just loaded"
+        assert list(inspect.signature(Shop().product).parameters) == ["id"]

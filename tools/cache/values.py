@@ -1,0 +1,143 @@
+"""Turns what a function returns into MessagePack, and back into its declared type.
+
+Rules: a type that cannot be stored is refused when the function is declared. Nothing is unpickled.
+Pydantic is imported only for types that come from it.
+"""
+
+import dataclasses
+import typing
+from collections.abc import Callable, Iterator
+from types import UnionType
+from typing import Any, Final, Union
+
+import msgspec
+
+from .entries import Absent, decompressed_untrusted
+
+Hook = Callable[[Any], Any]
+_ADVICE: Final = (
+    "return a Pydantic model, a dataclass or built-in types, or give `of` two functions that "
+    "convert it: encode=..., decode=..."
+)
+
+
+class Codec:
+    """How the values of one function are stored; raises TypeError if they cannot be."""
+
+    def __init__(
+        self,
+        function: Callable[..., object],
+        encode: Hook | None = None,
+        decode: Hook | None = None,
+    ) -> None:
+        if (encode is None) != (decode is None):
+            raise TypeError("`encode` and `decode` belong together: give both")
+        self.function_name = getattr(function, "__qualname__", repr(function))
+        self.has_hooks = encode is not None
+        declared = Any if self.has_hooks else _stored_type(function)
+        self.type_name = declared.__name__ if type(declared) is type else repr(declared)
+        self._to_plain, self._from_plain = encode, decode
+        try:
+            if any(hasattr(kind, "__get_pydantic_core_schema__") for kind in _classes(declared)):
+                self._to_plain, self._from_plain = _pydantic_hooks(declared)
+                declared = Any
+            _refuse_unknown(msgspec.inspect.type_info(declared), set())
+            self._unpack = msgspec.msgpack.Decoder(declared).decode
+        except TypeError as failure:
+            raise self._cannot_store(failure) from None
+
+    def encode(self, value: object) -> bytes:
+        """The payload for a value; raises TypeError."""
+        try:
+            return msgspec.msgpack.encode(
+                value if self._to_plain is None else self._to_plain(value)
+            )
+        except TypeError as failure:
+            raise self._cannot_store(failure) from failure
+
+    def decode(self, payload: bytes | msgspec.Raw) -> object:
+        """A value as it was stored; raises DecodeError if it is of another type."""
+        value = self._unpack(decompressed_untrusted(payload))
+        if self._from_plain is None:
+            return value
+        try:
+            return self._from_plain(value)
+        except Exception as failure:
+            # Any program may have written the key, and the hook cannot expect that.
+            raise msgspec.DecodeError(f"{type(failure).__name__}: {failure}") from failure
+
+    def _cannot_store(self, failure: TypeError) -> TypeError:
+        advice = "`encode` must return bytes or other built-in types" if self.has_hooks else _ADVICE
+        return TypeError(
+            f"the cache cannot store what {self.function_name} returns ({failure}): {advice}"
+        )
+
+
+def _stored_type(function: Callable[..., object]) -> Any:
+    """What the function says that it returns, without `Absent`."""
+    declared = typing.get_type_hints(function, include_extras=True).get("return", Any)
+    if typing.get_origin(declared) in (Union, UnionType):
+        kept = [each for each in typing.get_args(declared) if each is not Absent]
+        return Union[tuple(kept)]  # noqa: UP007 - built when the program runs
+    return declared
+
+
+def _classes(declared: Any, seen: set[type] | None = None) -> Iterator[type]:
+    """All classes that a type mentions, those of fields included."""
+    seen = set() if seen is None else seen
+    kind = typing.get_origin(declared) or declared
+    parts = [*typing.get_args(declared)]
+    if hasattr(kind, "__value__"):
+        # An alias made with the statement `type`, which can refer to itself.
+        parts += () if kind in seen else (kind.__value__,)
+        seen.add(kind)
+    elif isinstance(kind, type) and kind not in seen:
+        seen.add(kind)
+        yield kind
+        if hasattr(kind, "__pydantic_fields__"):
+            parts += (field.annotation for field in kind.__pydantic_fields__.values())
+        elif dataclasses.is_dataclass(kind) or issubclass(kind, dict | tuple):
+            parts += typing.get_type_hints(kind).values()
+    for part in parts:
+        yield from _classes(part, seen)
+
+
+def _refuse_unknown(info: object, seen: set[int]) -> None:
+    """Raise TypeError for a class that msgspec would only refuse when it meets a value of it."""
+    if isinstance(info, msgspec.inspect.CustomType) and info.cls is not object:
+        raise TypeError(f"it knows no {info.cls.__name__}")
+    if id(info) not in seen:
+        seen.add(id(info))
+        parts = msgspec.structs.astuple(info) if isinstance(info, msgspec.Struct) else info
+        for part in parts if isinstance(parts, tuple) else ():
+            _refuse_unknown(part, seen)
+
+
+def _pydantic_hooks(declared: Any) -> tuple[Hook, Hook]:
+    """Convert models to built-in types and back, by the names of their fields."""
+    import pydantic.json_schema
+    from pydantic_core import to_jsonable_python
+
+    class Silent(pydantic.json_schema.GenerateJsonSchema):
+        def emit_warning(self, kind: str, detail: str) -> None:
+            """The schema is thrown away, so what it lacks does not matter."""
+
+    for kind in _classes(declared):
+        if hasattr(kind, "get_secret_value"):
+            raise TypeError(f"a {kind.__name__} would be readable on the servers")
+    try:
+        adapter = pydantic.TypeAdapter(declared)
+        # This fails for the fields that only `arbitrary_types_allowed` permits.
+        adapter.json_schema(schema_generator=Silent)
+    except pydantic.PydanticUserError as failure:
+        raise TypeError(failure.message.partition(". ")[0]) from None
+
+    def encode(value: object) -> object:
+        # Pydantic's JSON would lose NaN, and refuse bytes that are no text.
+        fields = adapter.dump_python(value, round_trip=True, by_alias=False, warnings=False)
+        return msgspec.to_builtins(fields, builtin_types=(bytes,), enc_hook=to_jsonable_python)
+
+    def decode(fields: object) -> object:
+        return adapter.validate_python(fields, strict=False, by_alias=False, by_name=True)
+
+    return encode, decode
