@@ -6,7 +6,6 @@ value of one of their types is read.
 """
 
 from collections.abc import Callable, Sequence
-from importlib import import_module
 from pkgutil import get_data
 from typing import Any, Final
 
@@ -20,6 +19,7 @@ from ..dispatch.gate import Gate
 from ..dispatch.parts import Parts
 from ..dispatch.registry import DeclaredFunction
 from ..dispatch.session import Session
+from .running import THREAD_STATE
 from .watching import IMPORTERS, Watchers
 
 TABLE: Final = "commands.tsv"
@@ -150,7 +150,7 @@ def _declare_modules() -> None:
 
 
 def _importer(module: str) -> Callable[[], object]:
-    return lambda: import_module(f"{_PACKAGE}.{module}")
+    return lambda: THREAD_STATE.import_module(f"{_PACKAGE}.{module}")
 
 
 def _lazy_command(module: str, name: str) -> DeclaredFunction:

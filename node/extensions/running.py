@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from importlib import import_module
 from threading import local
 from typing import Any, Final, Protocol
 
@@ -103,6 +104,8 @@ class _ThreadState(local):
 
     def __init__(self) -> None:
         self.running = RunningCommand()
+        #: Imports a built-in module. The runtime has a way that keeps a cluster's node alive.
+        self.import_module: Callable[[str], object] = import_module
 
 
 #: Reading a thread-local attribute is slow, so keep `THREAD_STATE.running` in a variable.

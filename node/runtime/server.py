@@ -21,6 +21,7 @@ from ..dispatch.debug_switches import DebugSwitches
 from ..dispatch.kernel import Kernel
 from ..durable.storage import StillMemberError
 from ..errors import CommandError
+from ..extensions.running import THREAD_STATE
 from ..extensions.work import Workers
 from ..machine import Machine
 from ..replication.shutdown import Shutdown, ShutdownOptions
@@ -40,6 +41,7 @@ from .cluster.bus import Bus
 from .cluster.key_transfer import KeySender
 from .cluster.slot_transfer import SlotSender
 from .extensions.files import load_extensions
+from .extensions.imports import import_and_keep_alive
 from .extensions.source_process import SourceProcess
 from .extensions.work import ExtensionWork
 from .live_settings import (
@@ -198,6 +200,7 @@ class Server:
                 f"Unrecoverable error: corrupted cluster config file {nodes_file.path}: {damage}"
             ) from None
         self.bus.cluster = cluster
+        THREAD_STATE.import_module = partial(import_and_keep_alive, cluster.keep_alive)
         boot_id = self.machine.process.boot_id
         noted = PositionFile(nodes_file.path, boot_id, self.persistence.disk, self.log)
         cluster.shard.connect(self.plane, self.persistence, noted, self.plane.scheduler.call_soon)

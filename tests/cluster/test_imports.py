@@ -1,0 +1,50 @@
+"""The first command of a built-in module imports its code, which can take seconds."""
+
+from concurrent.futures import ThreadPoolExecutor
+from pathlib import Path
+
+import pytest
+
+from clustrio import LocalCluster
+
+from ..support.waiting import wait_for
+
+pytestmark = pytest.mark.slow
+
+#: Holds up the import until a file appears.
+_SLOW_IMPORT = """
+import os, sys, time
+
+class Finder:
+    def find_spec(self, name, path, target=None):
+        if name == "clustrio.node.modules.topk":
+            open({began!r}, "w").close()
+            while not os.path.exists({go_on!r}):
+                time.sleep(0.01)
+
+sys.modules.pop("clustrio.node.modules.topk", None)
+sys.meta_path.insert(0, Finder())
+"""
+
+
+def test_a_node_stays_alive_while_it_imports(tmp_path: Path) -> None:
+    began, go_on, extension = (tmp_path / name for name in ("began", "go on", "slow.py"))
+    extension.write_text(_SLOW_IMPORT.format(began=str(began), go_on=str(go_on)))
+    options = {"extension": str(extension)}
+    with (
+        LocalCluster(2, 0, relayed=False, options=options) as cluster,
+        ThreadPoolExecutor() as pool,
+    ):
+        busy, other = cluster.nodes
+
+        def heard() -> int:
+            return int(other.cluster_info()["cluster_stats_messages_received"])
+
+        reply = pool.submit(busy.call, "TOPK.RESERVE", "b", 3)
+        try:
+            wait_for(began.exists)
+            before = heard()
+            wait_for(lambda: heard() >= before + 4)
+        finally:
+            go_on.touch()
+        assert reply.result() in (b"OK", "OK")
