@@ -87,7 +87,13 @@ SUBCOMMANDS: Final[Mapping[str, Subcommand]] = {
 def help_text() -> str:
     """What `clustrio --help` prints."""
     width = max(map(len, SUBCOMMANDS))
-    lines = ["Usage: clustrio SUBCOMMAND [options]", "       clustrio help SUBCOMMAND"]
+    lines = [
+        "Usage: clustrio SUBCOMMAND [options]",
+        "       clustrio help SUBCOMMAND",
+        "",
+        "Clustrio is a Redis-compatible server and cluster, and these are its tools. Begin with",
+        "'clustrio up'. One server with a configuration file is run by 'clustrio-server'.",
+    ]
     for title, group in _GROUPS.items():
         lines += ["", f"{title}:"]
         lines += [f"  {name:<{width}}  {each.summary}" for name, each in group.items()]

@@ -70,6 +70,9 @@ def test_call_asks_all_and_tells_each_answer(cluster: LocalCluster) -> None:
     wrong = admin("call", place, "NOSUCH", "--only-masters").must(1)
     assert wrong.out.count("(error) ERR unknown command") == 3
     assert admin("call", place).must(1).err.count("next:") == 1
+    assert (
+        admin("call", "ECHO", "a:b", extra={"REDIS_URL": cluster.url}).must().out.count("a:b") == 6
+    )
 
 
 def test_pipes_hold_no_colour_unless_forced(cluster: LocalCluster) -> None:

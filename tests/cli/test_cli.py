@@ -65,6 +65,26 @@ def test_a_command_goes_where_its_key_lives(shell: Shell) -> None:
     assert shell("--stay", "GET", SECOND, code=1).startswith("MOVED ")
 
 
+@pytest.mark.parametrize("forwards", ["no", "yes"])
+def test_commands_about_all_keys_see_all_shards_or_say_so(
+    capfd: pytest.CaptureFixture[str], forwards: str
+) -> None:
+    with LocalCluster(2, 0, relayed=False, options={"cluster-forward": forwards}) as cluster:
+        shell = Shell(cluster, capfd)
+        for key in (FIRST, SECOND, "other"):
+            shell("SET", key, "1")
+        assert shell("DBSIZE") == shell("-3", "DBSIZE") == "3\n"
+        assert sorted(shell("KEYS", "?").split()) == ["a", "b"]
+        assert sorted(shell("--scan", "--count", "1").split()) == ["a", "b", "other"]
+        assert shell("--json", "--scan", "--pattern", "a") == '"a"\n'
+        assert "wrong number" in shell("KEYS", code=1)
+        for words in (["SCAN", "0"], ["--stay", "DBSIZE"], ["FLUSHALL"]):
+            assert main(["-p", shell.port, *words]) == 0
+            assert ("for 1 of 2 shards" in capfd.readouterr().err) == (forwards == "no")
+        cluster.nodes[1].kill()
+        assert shell("DBSIZE", code=1) == ""
+
+
 def test_lines_of_a_pipe_share_a_connection(shell: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     lines = f"MULTI\nSET {SECOND} '1 2'\nEXEC\n\nGET {SECOND}\n"
     monkeypatch.setattr(sys, "stdin", io.StringIO(lines))

@@ -9,15 +9,19 @@ from concurrent.futures import ThreadPoolExecutor
 import hiredis
 
 from ..common.wire import Reply
-from .connection import parse_address
 from .failures import AdminError
-from .options import access_of
+from .options import access_of, seed_address
 from .screen import Json, Report, Screen
 from .topology import Cluster, Member
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    parser.add_argument("address", metavar="HOST:PORT", help="any node of the cluster")
+    parser.add_argument(
+        "address",
+        nargs="?",
+        metavar="HOST:PORT",
+        help="any node of the cluster (default: REDIS_URL, or the cluster of 'clustrio up')",
+    )
     parser.add_argument("words", nargs="*", metavar="COMMAND", help="the command and its arguments")
     which = parser.add_mutually_exclusive_group()
     which.add_argument(
@@ -32,10 +36,13 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace, screen: Screen) -> Report:
-    seed = parse_address(options.address)
     words: list[str] = options.words
+    if options.address and ":" not in options.address:
+        # No command has a colon in its name.
+        words, options.address = [options.address, *words], None
     if not words:
-        raise AdminError("the command is missing", "add one after HOST:PORT, such as PING")
+        raise AdminError("the command is missing", "add one, such as PING")
+    seed = seed_address([options.address] if options.address else [])
     with Cluster(seed, access_of(options)) as cluster:
         nodes = cluster.nodes
         if options.only_primaries:

@@ -12,7 +12,7 @@ from urllib.parse import unquote, urlsplit
 from ...slots.address import Address
 from ..admin.connection import Access, parse_address
 from ..admin.failures import UsageError
-from ..admin.options import access_of, first_that_answers
+from ..admin.options import access_of, first_that_answers, whole
 from ..common.parsing import Parser, reason
 from .connection import CannotConnectError, ClusterConnection
 from .session import Shell
@@ -24,9 +24,10 @@ Send commands to a cluster, or to a single server.
     clustrio cli                      a prompt
     clustrio cli SET a 1              one command
     echo "GET a" | clustrio cli       one command a line
+    clustrio cli --scan               all keys
 
-The options are those of redis-cli. Exit codes: 0 success, 1 an error reply or no connection, 2
-wrong usage.
+KEYS, DBSIZE and --scan answer for all shards. The options are named as in redis-cli. Exit codes: 0
+success, 1 an error reply or no connection, 2 wrong usage.
 """
 
 
@@ -52,8 +53,11 @@ def make_parser() -> argparse.ArgumentParser:
     add(
         "-c", dest="cluster", action="store_true", help="follow redirects; always on, unless --stay"
     )
-    add("--stay", action="store_true", help="do not follow redirects")
+    add("--stay", action="store_true", help="talk to this node only")
     add("-x", dest="reads_last", action="store_true", help="the last argument is standard input")
+    add("--scan", action="store_true", help="list the keys of all shards, with SCAN")
+    add("--pattern", default="*", help="for --scan: only the keys that match it")
+    add("--count", type=whole, default=1000, help="for --scan: the keys of one step")
     add("--json", action="store_true", help="print replies as JSON; implies -3")
     add("--raw", action="store_true", help="print the data alone, as without a terminal")
     add("--no-raw", action="store_true", help="print types as in a terminal, but no tables")
@@ -130,6 +134,11 @@ def _talk(address: Address, access: Access, options: argparse.Namespace) -> int:
         form = "tables" if sys.stdout.isatty() else "raw"
     session = Shell(client, form)
     try:
+        if options.scan:
+            if options.command:
+                raise UsageError("--scan takes no command: choose keys with --pattern 'user:*'")
+            pattern = options.pattern.encode(errors="surrogateescape")
+            return 0 if session.scan([b"MATCH", pattern, b"COUNT", b"%d" % options.count]) else 1
         if options.command:
             words = [word.encode(errors="surrogateescape") for word in options.command]
             if options.reads_last:

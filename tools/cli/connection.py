@@ -52,7 +52,7 @@ class ClusterConnection:
         self._access = access
         self._protocol = protocol
         self._database = database
-        self._follows = follows
+        self.follows = follows
         self._say = say
         self._wire: Wire | None = None
         self._reader = ReplyReader()
@@ -101,6 +101,15 @@ class ClusterConnection:
             self._wire.close()
         self._wire = self.transaction = None
 
+    def only_to(self, address: Address) -> "ClusterConnection":
+        """Another connection with the same user and database, which one node answers by itself."""
+        other = ClusterConnection(
+            address, self._access, protocol=self._protocol, database=self._database, follows=False
+        )
+        # Nodes forward nothing for a client that has sent this; single servers refuse it.
+        other.ask("READWRITE")
+        return other
+
     def learn_nodes(self) -> None:
         """Remember the other nodes of the cluster, in case this one fails."""
         reply = self.ask("CLUSTER", "NODES")
@@ -132,7 +141,7 @@ class ClusterConnection:
             why = f"slot {exchange.slot} {verb}"
             if send.address == self.address or self._follow(send.address, why):
                 replies = [self._exchange(command) for command in send.commands]
-                stays = not self._follows or bool(self.transaction)
+                stays = not self.follows or bool(self.transaction)
                 exchange.answered([*map(_plain, replies)], is_last=stays or is_late)
                 continue
             if is_late:

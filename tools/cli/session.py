@@ -11,6 +11,7 @@ from typing import Final
 
 from ...node.client.replies import TypedReply
 from ...node.config.syntax import bytes_from, maybe_split_words
+from . import shards
 from .connection import CannotConnectError, ClusterConnection
 from .explain import explain, explain_search, in_words, search_in_words
 from .replies import as_json, pretty, raw, text_of
@@ -59,11 +60,21 @@ class Shell:
             return True
         if name == b"explain":
             return self._explain(words[1:])
-        reply = self.client.call(words)
+        reply, note = shards.call(self.client, words)
         if name in _LISTENING and not reply.is_error:
             return self._listen(reply)
         self._print(reply, words)
+        if note:
+            print(f"note: {note}", file=sys.stderr)
         return not reply.is_error
+
+    def scan(self, options: Sequence[bytes]) -> bool:
+        """Print the keys of all shards, one per line; returns whether it succeeded."""
+        for key in shards.scan(self.client, options):
+            self._print(key, [b"SCAN"])
+            if key.is_error:
+                return False
+        return True
 
     def _explain(self, words: Sequence[bytes]) -> bool:
         if len(words) == 1:
