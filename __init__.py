@@ -2,6 +2,9 @@
 
     import clustrio
 
+    with clustrio.Server() as server:               # one server in this process, at server.url
+        server.client().set("key", "value")
+
     with clustrio.LocalCluster() as cluster:        # three masters with a replica each
         client = cluster.client()                   # a redis-py client
         client.set("key", "value")
@@ -10,10 +13,10 @@
         assert client.get("key") == b"value"
 
 `help(clustrio.LocalCluster)` lists all that can be done to a cluster. pytest gets fixtures, which
-`pytest --fixtures` shows: their names begin with `redis_cluster`.
+`pytest --fixtures` shows: `redis_client`, `redis_server`, `redis_cluster` and others.
 
-What can go wrong with a cluster is a `clustrio.LocalClusterError`, and with `clustrio.Cache` a
-`clustrio.CacheError`. `dir(clustrio)` lists their subclasses, too.
+What can go wrong with a server or cluster is a `clustrio.LocalClusterError`, and with
+`clustrio.Cache` a `clustrio.CacheError`. `dir(clustrio)` lists their subclasses, too.
 """
 
 from typing import TYPE_CHECKING
@@ -44,9 +47,10 @@ if TYPE_CHECKING:
     from .tools.local.errors import PortInUseError as PortInUseError
     from .tools.local.errors import WaitTimeoutError as WaitTimeoutError
     from .tools.local.sentinel import LocalSentinel as LocalSentinel
+    from .tools.local.single import Server as Server
 
 #: Without what needs an extra, or `import *` would fail where that is not installed.
-__all__ = ["LocalCluster", "LocalSentinel", "__version__"]
+__all__ = ["LocalCluster", "LocalSentinel", "Server", "__version__"]
 _NAMES = {
     "clustrio.node.version": ("__version__",),
     "clustrio.tools.cache.cache": ("Cache",),
@@ -65,6 +69,7 @@ _NAMES = {
         "WaitTimeoutError",
     ),
     "clustrio.tools.local.sentinel": ("LocalSentinel",),
+    "clustrio.tools.local.single": ("Server",),
 }
 _MODULES = {name: module for module, names in _NAMES.items() for name in names}
 

@@ -6,7 +6,7 @@ cdef enum:
 
 
 cdef class ClockBase:
-    cdef public int64_t now_ms, monotonic_ms, away_from_ms
+    cdef public int64_t now_ms, monotonic_ms, away_from_ms, ahead_ms
     cdef public bint is_replaying, is_of_system
 
     def __init__(self, int64_t now_ms=0, int64_t monotonic_ms=0):

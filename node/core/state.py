@@ -41,7 +41,14 @@ LATITUDE_MAXIMUM: Final = 85.05112878
 class ClockBase:
     """The part of the clock that the core reads."""
 
-    __slots__ = ("away_from_ms", "is_of_system", "is_replaying", "monotonic_ms", "now_ms")
+    __slots__ = (
+        "ahead_ms",
+        "away_from_ms",
+        "is_of_system",
+        "is_replaying",
+        "monotonic_ms",
+        "now_ms",
+    )
 
     def __init__(self, now_ms: int = 0, monotonic_ms: int = 0) -> None:
         #: Unix time in milliseconds.
@@ -54,6 +61,8 @@ class ClockBase:
         self.is_replaying = False
         #: Whether the core may ask the system for the exact time.
         self.is_of_system = False
+        #: How far the Unix time is ahead of the system's; only `clustrio.Server.advance` sets it.
+        self.ahead_ms = 0
 
 
 class EffectsBase:

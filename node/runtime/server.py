@@ -404,7 +404,8 @@ class Server:
             pause_s = 1 / max(1, self.config.hz)
             deadline_ms = machine.clients.next_deadline_ms()
             if deadline_ms is not None:
-                pause_s = min(pause_s, max(0.001, deadline_ms / 1000 - time()))
+                left_s = (deadline_ms - machine.clock.ahead_ms) / 1000 - time()
+                pause_s = min(pause_s, max(0.001, left_s))
             await until_tick(pause_s)
             set_clock(self.machine.clock)
             machine.tick(lambda: True)  # The scheduler runs the chores.

@@ -4,9 +4,10 @@ Rules: a watch is taken *before* its key is read, so a change between the server
 use is noticed. A watch need not be released: it ends with the last reference to it.
 """
 
-import time
 from collections.abc import Callable, Hashable
 from weakref import WeakValueDictionary
+
+from ..common.skipped_time import monotonic
 
 
 class Watch:
@@ -78,7 +79,7 @@ class Copies:
     """The local copies of one function's results, by the arguments of the call."""
 
     def __init__(
-        self, max_age_s: float, size_max: int, clock: Callable[[], float] = time.monotonic
+        self, max_age_s: float, size_max: int, clock: Callable[[], float] = monotonic
     ) -> None:
         self._max_age_s = max_age_s
         self._size_max = size_max

@@ -74,6 +74,7 @@ PROCESSES: Final = "processes"
 CLIENTS_SIDE: Final = "clients"
 #: After this time without progress, the node timeout is increased.
 _PATIENCE_S: Final = 5.0
+_NOT_RUNNING: Final = "the cluster is not running: use `with`, or call start()"
 
 Side = Node | int | str | Iterable[Node | int | str]
 
@@ -145,7 +146,7 @@ class LocalCluster:
         self._wants_reports = reports
         #: The events reported by the nodes; None if they are not enabled.
         self.reports: ReportSocket | None = None
-        self._options, self._presets = tuple(with_place(options or {})), presets
+        self._options, self._presets = _checked(options or {}), presets
         self._start_timeout_s = start_timeout_s
         self._on_look = on_look
         self._stack = contextlib.ExitStack()
@@ -328,7 +329,7 @@ class LocalCluster:
     def engine(self) -> Engine:
         """What runs the nodes; raises LocalClusterError if the cluster is not running."""
         if self._engine is None:
-            raise LocalClusterError("the cluster is not running: use `with`, or start()")
+            raise LocalClusterError(_NOT_RUNNING)
         return self._engine
 
     # --- nodes, addresses and clients ---------------------------------------------------------
@@ -338,7 +339,7 @@ class LocalCluster:
         if isinstance(node, Node):
             return node
         if not self.nodes:
-            raise LocalClusterError("the cluster is not running: use `with`, or start()")
+            raise LocalClusterError(_NOT_RUNNING)
         if not isinstance(node, int) or not 0 <= node < len(self.nodes):
             raise LocalClusterError(
                 f"there is no nodes[{node!r}]: the indexes are 0 to {len(self.nodes) - 1}"
@@ -357,6 +358,8 @@ class LocalCluster:
 
     def _first_up(self) -> Node:
         """A running node, for clients to discover the others."""
+        if self._engine is None:
+            raise LocalClusterError(_NOT_RUNNING)
         for node in self.nodes:
             if node.is_up:
                 return node
@@ -791,6 +794,14 @@ class LocalCluster:
         self._is_altered = False
         self.done.clear()
         self._start_all(is_fresh=True)
+
+
+def _checked(options: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+    if options.get("cluster-enabled", "yes").lower() == "no":
+        raise LocalClusterError(
+            "for one server without a cluster, use clustrio.Server(), or clustrio up --single"
+        )
+    return tuple(with_place(options))
 
 
 def _side_name(number: int) -> str:

@@ -13,6 +13,7 @@ from typing import Final
 from .errors import LocalClusterError
 
 MARK: Final = ".clustrio"
+LOG_FILE: Final = "node.log"
 #: Waits for the end of its input, which comes when the parent process ends in any way.
 _WATCHER: Final = 'read _; rm -rf -- "$0"'
 

@@ -13,8 +13,9 @@ from ...node.client.nodes import Line, fields_of, own_line, parse_nodes
 from ..common.wire import Argument, Caller, Reply
 from .engine import Engine
 from .errors import NodeDownError
+from .folders import LOG_FILE
 from .redis_py import client_class
-from .shape import HOST, LOG_FILE, NodePlan
+from .shape import HOST, NodePlan
 
 if TYPE_CHECKING:
     from redis import Redis

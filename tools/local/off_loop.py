@@ -5,15 +5,14 @@ from importlib import import_module
 from typing import TypeVar
 
 import sniffio
-import trio
 
 T = TypeVar("T")
 
 
 async def run_off_loop(call: Callable[[], T]) -> T:
     """Run a function in a thread without blocking the caller's event loop."""
-    if sniffio.current_async_library() == "trio":
-        return await trio.to_thread.run_sync(call)
-    # The caller uses asyncio; others don't have to import it.
-    result: T = await import_module("asyncio").to_thread(call)
+    # Only the library that the caller uses is imported.
+    library = import_module(sniffio.current_async_library())
+    in_thread = library.to_thread.run_sync if library.__name__ == "trio" else library.to_thread
+    result: T = await in_thread(call)
     return result

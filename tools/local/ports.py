@@ -16,9 +16,11 @@ import tempfile
 from pathlib import Path
 from typing import Final
 
-from .errors import LocalClusterError, PortInUseError
-from .shape import HOST, Ports
+from attrs import frozen
 
+from .errors import LocalClusterError, PortInUseError
+
+HOST: Final = "127.0.0.1"
 #: The range of client ports, outside the one that the kernel uses for clients. The bus ports are
 #: then in 21000-30999, which does not overlap, and below 32768.
 _PORT_FIRST: Final = 11000
@@ -27,11 +29,28 @@ BUS_OFFSET: Final = 10000
 _PORT_MAX: Final = 65_535
 
 
+@frozen
+class Ports:
+    """The ports of a node, and those that it announces (which may belong to a relay)."""
+
+    port: int
+    bus_port: int
+    announced_port: int
+    announced_bus_port: int
+
+    @property
+    def is_relayed(self) -> bool:
+        """Whether other nodes reach it through a relay; clients may connect directly."""
+        return self.bus_port != self.announced_bus_port
+
+
 class ReservedPort:
     """A client port and its bus port, which are held until `release`."""
 
-    def __init__(self, port: int) -> None:
-        if port + BUS_OFFSET > _PORT_MAX:
+    def __init__(self, port: int, *, has_bus: bool = True) -> None:
+        if not 0 < port <= _PORT_MAX:
+            raise LocalClusterError(f"a port is a number from 1 to {_PORT_MAX}, not {port}")
+        if has_bus and port + BUS_OFFSET > _PORT_MAX:
             raise LocalClusterError(
                 f"port {port} is too high: its bus port {port + BUS_OFFSET} would be above "
                 f"{_PORT_MAX}"
@@ -39,7 +58,7 @@ class ReservedPort:
         self.port = port
         self._stack = contextlib.ExitStack()
         try:
-            for number in (port, port + BUS_OFFSET):
+            for number in (port, port + BUS_OFFSET) if has_bus else (port,):
                 self._hold(number)
         except BaseException:
             self.release()

@@ -6,19 +6,52 @@ the caller, so neither is touched; a crash closes everything that the kernel wou
 
 import os
 import random
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from time import monotonic
+from typing import Final
 
 import trio
 
 from ...gossip.health import serve_at_once
 from ...node.config import Config
+from ...node.dispatch.registry import Command, Flag
+from ...node.errors import CommandError
+from ...node.replication.shutdown import Shutdown, ShutdownOptions
 from ...node.runtime.server import Server
+from ...node.runtime.system.clock import set_clock
 from ...node.runtime.system.config_files import DiskFiles
 from ...node.runtime.system.disk import Disk
 from ...node.runtime.system.log import RedisLog
 from ..observe.reports import Reporter
+from .errors import LocalClusterError
 from .scripted import ScriptedReplies
+
+_CLEAR: Final = (
+    b"FLUSHALL SYNC",
+    b"SLOWLOG RESET",
+    b"LATENCY RESET",
+    b"ACL LOG RESET",
+    b"CONFIG RESETSTAT",
+)
+_CLEAR_SCRIPTS: Final = (b"SCRIPT FLUSH SYNC", b"FUNCTION FLUSH SYNC")
+#: Commands without keys that leave nothing behind but data, scripts and the state of a client.
+_HARMLESS_GROUPS: Final = ("connection", "generic", "pubsub", "scripting", "transactions")
+_HARMLESS: Final = ("command", "dbsize", "flushall", "flushdb", "info", "time")
+
+
+def _with_subcommands(commands: Mapping[bytes, Command]) -> Iterator[Command]:
+    for command in commands.values():
+        yield command
+        yield from command.subcommands.values()
+
+
+def _is_undone_by_clearing(command: Command) -> bool:
+    """Whether a command is known to have no other effects; in doubt, it has."""
+    spec = command.spec
+    if Flag.ADMIN in spec.flags or spec.full_name.lower().startswith("ft."):
+        return False
+    has_keys = spec.key_range[0] > 0 or Flag.MOVABLEKEYS in spec.flags
+    return has_keys or spec.group in _HARMLESS_GROUPS or spec.full_name in _HARMLESS
 
 
 class QuietFiles(DiskFiles):
@@ -72,6 +105,51 @@ class LocalServer(Server):
         if reports and cluster is not None:
             self._reporter = Reporter(reports, cluster.core.node_id)
             cluster.on_event = self._reporter.tell
+
+    def advance(self, milliseconds: int) -> None:
+        """Move the clock forward, and do at once what has become due."""
+        machine = self.machine
+        machine.clock.ahead_ms += milliseconds
+        set_clock(machine.clock)
+        machine.tick(lambda: False)
+        # The timer leaves some expired keys for later, but DBSIZE and subscribers would notice.
+        for database in machine.keyspace.existing():
+            if not (database.is_replica or machine.clock.is_paused):
+                for key in database.find_expired(0, database.lifetime_count)[2]:
+                    database.remove_expired(key)
+        machine.keyspace.effects.deliver(is_one=False)
+        self.plane.flush_awake()
+
+    def clear(self) -> bool:
+        """Remove all clients and data; False if that does not make the server as it was at first.
+
+        This takes a tenth of the time of a restart, and is enough after most tests.
+        """
+        machine = self.machine
+        used = [each for each in _with_subcommands(machine.gate.commands) if each.statistics.calls]
+        if machine.clock.ahead_ms or not all(map(_is_undone_by_clearing, used)):
+            return False
+        for connection in list(self.plane.connections.values()):
+            self.plane.close(connection)
+        set_clock(machine.clock)
+        has_scripts = any(each.spec.group == "scripting" for each in used)
+        session = machine.connect("reset:0", "reset:0")
+        try:
+            # A password or `rename-command` may be in the way.
+            return all(
+                (machine.receive(session, b"%b\r\n" % request) or b"-")[:1] in b"+:"
+                for request in (_CLEAR_SCRIPTS if has_scripts else ()) + _CLEAR
+            )
+        finally:
+            machine.disconnect(session)
+            machine.gate.commands[b"CONFIG"].subcommands[b"RESETSTAT"].statistics.reset()
+
+    def save_for_shutdown(self) -> None:
+        """Do what SHUTDOWN NOW does; raises LocalClusterError if the data cannot be saved."""
+        try:
+            self.machine.parts[Shutdown].begin(ShutdownOptions(is_now=True))
+        except CommandError:
+            raise LocalClusterError(f"the data was not saved; see {self.config.logfile}") from None
 
     async def _watch_signals(self) -> None:
         if self._own_process:

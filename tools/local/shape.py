@@ -15,11 +15,12 @@ from attrs import frozen
 from ...gossip.messages import NodeFlag
 from ...gossip.nodes_conf import StoredCluster, StoredNode, encode_nodes_conf
 from .errors import LocalClusterError
+from .folders import LOG_FILE
+from .ports import HOST as HOST
+from .ports import Ports as Ports
 
 SLOT_COUNT: Final = 16_384
-HOST: Final = "127.0.0.1"
 NODES_FILE: Final = "nodes.conf"
-LOG_FILE: Final = "node.log"
 
 
 #: Directives that differ from their defaults only to suit tests and experiments.
@@ -30,21 +31,6 @@ _PRESETS: Final = (
     ("repl-diskless-sync-delay", "0"),
     ("enable-debug-command", "yes"),
 )
-
-
-@frozen
-class Ports:
-    """The ports of a node, and those that it announces (which may belong to a relay)."""
-
-    port: int
-    bus_port: int
-    announced_port: int
-    announced_bus_port: int
-
-    @property
-    def is_relayed(self) -> bool:
-        """Whether other nodes reach it through a relay; clients may connect directly."""
-        return self.bus_port != self.announced_bus_port
 
 
 @frozen
@@ -182,6 +168,26 @@ def with_place(options: Mapping[str, str]) -> Iterator[tuple[str, str]]:
         yield name, str(Path(value).absolute()) if is_file else value
 
 
+def server_options(
+    port: int,
+    folder: Path,
+    extra: Sequence[tuple[str, str]],
+    *,
+    keeps_data: bool,
+    presets: bool = True,
+) -> list[tuple[str, str]]:
+    """The directives of a server; `extra` comes last, and takes precedence."""
+    return [
+        ("port", str(port)),
+        ("bind", HOST),
+        ("dir", str(folder)),
+        ("logfile", str(folder / LOG_FILE)),
+        ("appendonly", "yes" if keeps_data else "no"),
+        *(_PRESETS if presets else ()),
+        *extra,
+    ]
+
+
 def node_options(
     plan: NodePlan,
     node_timeout_ms: int,
@@ -193,11 +199,6 @@ def node_options(
     """The directives of a node; the user's options come last, and take precedence."""
     ports = plan.ports
     options = [
-        ("port", str(ports.port)),
-        ("bind", HOST),
-        ("dir", str(plan.folder)),
-        ("logfile", str(plan.folder / LOG_FILE)),
-        ("appendonly", "yes" if keeps_data else "no"),
         ("cluster-enabled", "yes"),
         ("cluster-config-file", str(plan.folder / NODES_FILE)),
         ("cluster-port", str(ports.bus_port)),
@@ -209,4 +210,6 @@ def node_options(
             ("cluster-announce-port", str(ports.announced_port)),
             ("cluster-announce-bus-port", str(ports.announced_bus_port)),
         ]
-    return [*options, *(_PRESETS if presets else ()), *extra]
+    return server_options(
+        ports.port, plan.folder, [*options, *extra], keeps_data=keeps_data, presets=presets
+    )

@@ -38,11 +38,10 @@ from ...node.runtime.system.crashes import reporting_lack_of_memory
 from ...node.runtime.system.garbage import tune_garbage_collector
 from ...node.runtime.system.process_title import SERVER_NAME, keep_title
 from ...node.version import REDIS_VERSION
-from .folders import MARK
+from .folders import LOG_FILE, MARK
 from .full_disk import limit_process
 from .scripted import ScriptedReply
 from .server import LocalServer
-from .shape import LOG_FILE
 
 _SET_DEATH_SIGNAL: Final = 1
 _POLL_MS: Final = 200

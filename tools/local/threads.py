@@ -5,17 +5,19 @@ Owns the threads. Rules: whatever touches a node runs in its thread, handed in b
 frozen node blocks its whole thread, so nothing of it moves.
 """
 
+import contextlib
 import os
 import threading
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 from pathlib import Path
 from time import monotonic
+from typing import TypeVar
 
 import trio
 
-from ...node.config import ConfigError
+from ...node.config.syntax import ConfigError, ConfigFileError
 from ...node.runtime.clients.idle import IdleClock
-from ...node.version import REDIS_VERSION
 from .engine import Launch
 from .errors import NodeDownError, NodeStartError
 from .full_disk import FillableDisk
@@ -25,13 +27,26 @@ from .server import LocalServer
 
 _START_TIMEOUT_S = 30.0
 _END_TIMEOUT_S = 10.0
+_LOOK_S = 0.001
+
+T = TypeVar("T")
 
 
-class _ThreadNode:
+def _one_line(failure: ConfigError) -> str:
+    """What is wrong with an option; its number means nothing, because there is no file."""
+    if isinstance(failure, ConfigFileError) and failure.line_number is not None:
+        return f"the option {failure.line} is wrong: {failure.reason}"
+    return str(failure)
+
+
+class NodeThread:
     """A node in a thread."""
 
-    def __init__(self, launch: Launch) -> None:
-        self._launch = launch
+    def __init__(
+        self, name: str, options: Sequence[tuple[str, str]], launch: Launch | None = None
+    ) -> None:
+        """`name` is what errors call it; only the nodes of a cluster have a `launch`."""
+        self._name, self._options, self._launch = name, options, launch
         self._gate = threading.Event()
         self._ready = threading.Event()
         self._failure: BaseException | None = None
@@ -39,9 +54,8 @@ class _ThreadNode:
         #: The event loop of the thread; None until it runs.
         self._token: trio.lowlevel.TrioToken | None = None
         self.is_paused = False
-        self.disk = FillableDisk(is_full=launch.has_full_disk)
-        name = f"clustrio-node-{launch.plan.index}"
-        self.thread = threading.Thread(target=self._run, name=name, daemon=True)
+        self.disk = FillableDisk(is_full=launch is not None and launch.has_full_disk)
+        self.thread = threading.Thread(target=self._run, name=f"clustrio: {name}", daemon=True)
         self.thread.start()
 
     def wait_until_ready(self) -> None:
@@ -52,22 +66,36 @@ class _ThreadNode:
                 break
         if self._failure is not None or not self._ready.is_set():
             why = self._failure or f"does not start{excuse()}"
-            raise NodeStartError(f"node {self._launch.plan.number}: {why}") from self._failure
+            raise NodeStartError(f"{self._name}: {why}") from self._failure
+
+    def wait_until_loaded(self) -> bool:
+        """Wait until the node serves its data; False if it has ended instead."""
+        server = self._server
+        while self.thread.is_alive():
+            if server.plane.is_running and not (
+                server.machine.loading.is_active or server.exit_code
+            ):
+                return True
+            self.thread.join(_LOOK_S)
+        return False
 
     def _run(self) -> None:
         launch = self._launch
         try:
             self._server = LocalServer(
-                launch.options, launch.seed, own_process=False, disk=self.disk
+                self._options, launch.seed if launch else "", own_process=False, disk=self.disk
             )
             try:
-                self._server.prepare(is_fresh=launch.is_fresh, reports=launch.reports)
+                self._server.prepare(
+                    is_fresh=launch is not None and launch.is_fresh,
+                    reports=launch.reports if launch else "",
+                )
             except BaseException:
                 # Close its sockets, so that another attempt can use the ports.
                 self._server.crash()
                 raise
         except ConfigError as failure:
-            self._failure = NodeStartError(failure.fatal_text(REDIS_VERSION))
+            self._failure = NodeStartError(_one_line(failure))
             self._ready.set()
             return
         except Exception as failure:
@@ -107,6 +135,26 @@ class _ThreadNode:
             except trio.RunFinishedError:
                 return
 
+    def run(self, function: Callable[[LocalServer], T]) -> T:
+        """Run a function in the thread, and wait for its result."""
+        result: Future[T] = Future()
+
+        def in_thread() -> None:
+            try:
+                result.set_result(function(self._server))
+            except Exception as failure:
+                result.set_exception(failure)
+
+        self.call(in_thread)
+        began_s = monotonic()
+        while self.thread.is_alive() and monotonic() - began_s < _START_TIMEOUT_S:
+            with contextlib.suppress(TimeoutError):
+                return result.result(10 * _LOOK_S)
+        if result.done():
+            return result.result()
+        state = "does not answer" if self.thread.is_alive() else "has ended"
+        raise NodeDownError(f"{self._name} {state}")
+
     def pause(self) -> None:
         """Freeze the thread; returns when it has stopped."""
         stands = threading.Event()
@@ -118,7 +166,7 @@ class _ThreadNode:
 
         self.call(freeze)
         if not stands.wait(_END_TIMEOUT_S):
-            raise NodeDownError(f"node {self._launch.plan.number} does not stand still")
+            raise NodeDownError(f"{self._name} does not stand still")
         self.is_paused = True
 
     def resume(self) -> None:
@@ -130,7 +178,17 @@ class _ThreadNode:
         self.resume()
         self.thread.join(_END_TIMEOUT_S)
         if self.thread.is_alive():
-            raise NodeDownError(f"node {self._launch.plan.number} does not end")
+            raise NodeDownError(f"{self._name} does not end")
+
+    def shut_down(self) -> None:
+        """End it as SHUTDOWN does, which writes its data to the disk."""
+        if self._failure is not None:
+            self.thread.join(_END_TIMEOUT_S)
+            return
+        try:
+            self.run(LocalServer.save_for_shutdown)
+        finally:
+            self.end(in_order=True)
 
     def script(self, rule: ScriptedReply | None) -> None:
         """Change the scripted replies."""
@@ -145,13 +203,14 @@ class ThreadEngine:
     """Runs all nodes in this process."""
 
     def __init__(self) -> None:
-        self._nodes: dict[int, _ThreadNode] = {}
+        self._nodes: dict[int, NodeThread] = {}
 
     def start(self, launches: Sequence[Launch]) -> None:
         """Start all nodes, then wait for each of them."""
         for launch in launches:
             Path(launch.plan.folder).mkdir(parents=True, exist_ok=True)
-            self._nodes[launch.plan.index] = _ThreadNode(launch)
+            name = f"node {launch.plan.number}"
+            self._nodes[launch.plan.index] = NodeThread(name, launch.options, launch)
         for launch in launches:
             self._nodes[launch.plan.index].wait_until_ready()
 

@@ -12,13 +12,17 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from . import factories, sentinels
+from . import factories, sentinels, single
 from .settings import BEGAN_S, USED, add_settings
 from .stash import CLUSTERS, RESTORED, TIMELINES
 
 if TYPE_CHECKING:
     from ..local.cluster import LocalCluster
 
+redis_server_proc = single.redis_server_proc
+redis_server = single.redis_server
+redis_client = single.redis_client
+async_redis_client = single.async_redis_client
 redis_cluster_proc = factories.redis_cluster_proc()
 redis_cluster_noproc = factories.redis_cluster_noproc()
 redis_cluster = factories.redis_cluster()
@@ -42,6 +46,8 @@ def pytest_configure(config: pytest.Config) -> None:
     if is_there("trio"):
         makers["trio"] = import_module("pytest_trio").trio_fixture
     made = {
+        single.FOR_ASYNCIO: makers["asyncio"](single.opened_client()),
+        single.FOR_ANYIO: pytest.fixture(single.opened_client()),
         "redis_cluster_asyncio": factories.redis_cluster_asyncio(fixture=makers["asyncio"]),
         "redis_cluster_trio": factories.redis_cluster_trio(fixture=makers["trio"]),
     }

@@ -518,7 +518,7 @@ cdef class Loop(Requests):
         return 0
 
     cdef inline void _look_at_clock(self) noexcept:
-        self.clock.now_ms = now_ns(CLOCK_REALTIME) // 1000000
+        self.clock.now_ms = now_ns(CLOCK_REALTIME) // 1000000 + self.clock.ahead_ms
         self.clock.monotonic_ms = now_ns() // 1000000
 
     cdef inline void _advance_clock(self, int64_t monotonic_ns) noexcept:
@@ -526,7 +526,7 @@ cdef class Loop(Requests):
         cdef int64_t unix_ns
         if monotonic_ns >= self.next_ms_ns and self.clock.is_of_system and not self.effects.depth:
             unix_ns = now_ns(CLOCK_REALTIME)
-            self.clock.now_ms = unix_ns // 1000000
+            self.clock.now_ms = unix_ns // 1000000 + self.clock.ahead_ms
             self.next_ms_ns = monotonic_ns + 1000000 - unix_ns % 1000000
 
     cdef inline bint _is_away(self) noexcept:

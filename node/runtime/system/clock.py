@@ -25,7 +25,7 @@ class SystemClock(Clock):
 
     def unix_time_us(self) -> int:
         """The exact time."""
-        return time_ns() // 1000
+        return time_ns() // 1000 + self.ahead_ms * 1000
 
     def elapsed_ms(self) -> int:
         """A monotonic time at this very moment, which advances while the machine is suspended."""
@@ -34,5 +34,5 @@ class SystemClock(Clock):
 
 def set_clock(clock: Clock) -> None:
     """Set the clock of a node to the current time."""
-    clock.now_ms = int(time() * 1000)
+    clock.now_ms = int(time() * 1000) + clock.ahead_ms
     clock.monotonic_ms = int(monotonic() * 1000)

@@ -8,6 +8,7 @@ from .... import _MODULES, extension
 
 #: For each page: its title, where its classes are, and what their methods return.
 _PAGES: Final = {
+    "server": ("One server in Python", "clustrio.tools.local.single", ()),
     "clusters": ("Clusters in Python", "clustrio.tools.local.", ("tools.local.node.Node",)),
     "caches": (
         "Caches in Python",
@@ -32,8 +33,10 @@ _MADE_BY_NODES: Final = frozenset({"Call", "Key"})
 
 def pages() -> Iterator[tuple[str, str]]:
     """The name and the text of each page."""
+    left = dict(_MODULES)
     for name, (title, place, results) in _PAGES.items():
-        offered = [each for each, module in _MODULES.items() if module.startswith(place)]
+        offered = [each for each, module in left.items() if module.startswith(place)]
+        left = {each: module for each, module in left.items() if each not in offered}
         blocks = [f"::: clustrio.{each}" for each in (*offered, *results)]
         yield name, "\n\n".join([f"# {title}", *blocks]) + "\n"
     blocks = [_of_extensions(name) for name in sorted(extension.__all__, key=str.lower)]

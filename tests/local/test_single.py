@@ -1,0 +1,241 @@
+"""`clustrio.Server`: one server in this process."""
+
+import socket
+import subprocess
+import sys
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from datetime import timedelta
+from pathlib import Path
+from typing import Final
+
+import anyio
+import pytest
+import redis
+
+from clustrio import Cache, LocalCluster, LocalClusterError, PortInUseError, Server
+from clustrio.tests.support.waiting import wait_for
+from clustrio.tools.common.wire import Caller, CallError
+
+LIBRARY: Final = "#!lua name=mine\nredis.register_function('one', function() return 1 end)"
+#: Questions whose answers show what earlier clients have left behind.
+QUESTIONS: Final = (
+    *("INFO keyspace", "CONFIG GET maxmemory", "ACL LIST", "ACL LOG", "FUNCTION LIST", "FT._LIST"),
+    *("SCRIPT EXISTS e0e1f9fabfc9d4800c877a703b823ac0578ff8db", "PUBSUB CHANNELS"),
+    *("ROLE", "SET writable 1", "INFO errorstats"),
+)
+
+
+@pytest.fixture(scope="module")
+def shared() -> Iterator[Server]:
+    with Server() as server:
+        yield server
+
+
+@pytest.fixture
+def server(shared: Server) -> Server:
+    shared.reset()
+    return shared
+
+
+def test_keys_need_no_common_slot_and_there_are_databases(server: Server) -> None:
+    client = server.client(db=1, decode_responses=True)
+    client.mset({"a": 1, "b": 2})
+    client.rename("a", "c")
+    transaction = client.pipeline()
+    transaction.incr("b")
+    transaction.get("c")
+    assert transaction.execute() == [3, "1"]
+    with redis.Redis.from_url(server.url) as other:
+        assert other.dbsize() == 0
+
+
+def test_json_and_search_work(server: Server) -> None:
+    with closing(Caller(server.port)) as caller:
+        caller.call(*["FT.CREATE", "i", "ON", "JSON", "SCHEMA", "$.name", "AS", "name", "TEXT"])
+        caller.call("JSON.SET", "p", "$", '{"name": "red apple"}')
+        assert caller.call("FT.SEARCH", "i", "apple", "NOCONTENT") == [1, b"p"]
+
+
+def test_it_starts_and_ends_in_asyncio() -> None:
+    async def use() -> Server:
+        async with Server() as server, server.async_client() as client:
+            assert await client.incr("n") == 1
+        return server
+
+    assert not anyio.run(use, backend="asyncio").is_running
+
+
+async def test_it_starts_and_ends_in_trio() -> None:
+    async with Server() as server:
+        assert server.client().ping()
+
+
+def test_clients_know_the_password_and_reset_works_in_spite_of_it() -> None:
+    with Server(options={"requirepass": "p@ss/word"}) as server:
+        server.client().set("k", 1)
+        server.reset()
+        with redis.Redis.from_url(server.url) as client:
+            assert client.dbsize() == 0
+
+
+def test_a_directory_keeps_the_data_and_has_one_server(tmp_path: Path) -> None:
+    with Server(directory=tmp_path) as server:
+        server.client().set("k", "v")
+        with pytest.raises(LocalClusterError, match=r"^another server uses .*: close it first"):
+            Server(directory=tmp_path).start()
+        with pytest.raises(LocalClusterError, match="would delete the data"):
+            server.reset()
+    with server:
+        assert server.client().get("k") == b"v"
+
+
+def test_damaged_data_is_an_error_of_the_start(tmp_path: Path) -> None:
+    Server(tmp_path).start().close()
+    next(tmp_path.glob("*/*.incr.aof")).write_bytes(b"*1\r\nnonsense\r\n")
+    with pytest.raises(LocalClusterError, match=r"^the server cannot load the data in .*: Bad"):
+        Server(tmp_path).start()
+
+
+def test_a_port_that_is_taken_is_named() -> None:
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        port = taken.getsockname()[1]
+        with pytest.raises(PortInUseError, match=f"^port {port} is already in use$"):
+            Server(port=port).start()
+
+
+@pytest.mark.parametrize(
+    ("name", "value", "text"),
+    [
+        ("maxmemroy", "1mb", "maxmemroy .* is wrong: .*maxmemory"),
+        ("maxmemory", "much", 'the option maxmemory "much" is wrong'),
+        ("port", "1", "use port="),
+        ("cluster-enabled", "yes", "use clustrio.LocalCluster"),
+        ("extension", "missing.py", "missing.py cannot be read"),
+    ],
+)
+def test_a_wrong_option_is_one_line(name: str, value: str, text: str) -> None:
+    with pytest.raises(LocalClusterError, match=text) as caught:
+        Server(options={name: value}).start()
+    assert "\n" not in str(caught.value)
+
+
+def test_errors_say_what_to_call_instead() -> None:
+    with pytest.raises(LocalClusterError, match=r"use clustrio.Server\(\)"):
+        LocalCluster(options={"cluster-enabled": "no"})
+    for unstarted in (LocalCluster(), Server()):
+        with pytest.raises(LocalClusterError, match=r"call start\(\)"):
+            unstarted.client()
+
+
+def test_advance_ends_lifetimes_at_once(server: Server) -> None:
+    client = server.client()
+    client.mset(dict.fromkeys(map(str, range(500)), 1))
+    pipeline = client.pipeline()
+    for number in range(500):
+        pipeline.expire(str(number), 7200 if number % 100 else 3600)
+    pipeline.hset("h", mapping={"short": 1, "long": 2})
+    pipeline.hexpire("h", 3600, "short")
+    pipeline.execute()
+    before_s = client.time()[0]
+    server.advance(timedelta(hours=1))
+    assert client.dbsize() == 496
+    assert client.hkeys("h") == [b"long"]
+    assert 3000 < client.ttl("1") <= 3600
+    assert client.time()[0] >= before_s + 3600
+    with pytest.raises(LocalClusterError, match="forward"):
+        server.advance(-1)
+
+
+def test_advance_ends_waits_and_ages_pending_entries(server: Server) -> None:
+    client = server.client()
+    client.xgroup_create("s", "g", mkstream=True)
+    client.xadd("s", {"a": 1})
+    client.xreadgroup("g", "lost", {"s": ">"})
+    with ThreadPoolExecutor() as pool:
+        popped = pool.submit(server.client(socket_timeout=60).blpop, ["list"], 3600)
+        wait_for(lambda: client.info("clients")["blocked_clients"])
+        server.advance(3600)
+        assert popped.result() is None
+    assert len(client.xautoclaim("s", "g", "heir", 3_600_000)[1]) == 1
+    assert client.blpop(["list"], 0.01) is None
+
+
+def test_advance_ages_the_values_of_a_cache_and_their_local_copies(server: Server) -> None:
+    versions = iter(range(9))
+    with Cache(server.url).blocking as cache:
+
+        @cache.of("v:{id}", ttl="1h", local="1h")
+        def version(id: int) -> int:
+            return next(versions)
+
+        wait_for(lambda: version.explain(1) == (0, "local copy"))
+        server.advance(timedelta(minutes=30))
+        assert version(1) == 0
+        server.advance(timedelta(days=1))
+        assert version(1) == 1
+
+
+def answers(server: Server) -> list[object]:
+    with closing(Caller(server.port)) as caller:
+        assert len(bytes(caller.call("CLIENT", "LIST")).splitlines()) == 1  # type: ignore[arg-type]
+        return [caller.call(*question.split()) for question in QUESTIONS]
+
+
+@pytest.mark.parametrize(
+    "commands",
+    [
+        ["SELECT 3", "SET k v", "EVAL return\t1 0", "SUBSCRIBE news"],
+        ["CONFIG SET maxmemory 1gb"],
+        ["MULTI", "CONFIG SET maxmemory 1gb", "CONFIG RESETSTAT", "EXEC"],
+        ["ACL SETUSER default >secret"],
+        ["FT.CREATE i SCHEMA a TEXT", "FT.ALIASADD other i"],
+        ["CLIENT PAUSE 900000"],
+        ["REPLICAOF 127.0.0.1 1"],
+    ],
+    ids=lambda commands: commands[0],
+)
+def test_reset_leaves_nothing_behind(server: Server, commands: list[str]) -> None:
+    clean, port = answers(server), server.port
+    server.reset()
+    with closing(Caller(server.port)) as caller:
+        caller.call("FUNCTION", "LOAD", LIBRARY)
+        with pytest.raises(CallError, match="WRONGPASS"):
+            caller.call("AUTH", "nobody", "wrong")
+        for command in commands:
+            caller.call(*(word.replace("\t", " ") for word in command.split(" ")))
+        server.reset()
+        assert (answers(server), server.port) == (clean, port)
+
+
+def test_reset_sets_the_clock_back_and_follows_a_shutdown(server: Server) -> None:
+    before_s = server.client().time()[0]
+    server.advance(timedelta(days=1))
+    server.reset()
+    assert server.client().time()[0] < before_s + 3600
+    with closing(Caller(server.port)) as caller, pytest.raises(ConnectionError):
+        caller.call("SHUTDOWN")
+    wait_for(lambda: not server.is_running)
+    server.reset()
+    assert server.client().ping()
+
+
+@pytest.mark.slow
+def test_a_server_that_is_never_closed_ends_with_its_program(tmp_path: Path) -> None:
+    program = f"""
+import clustrio, os, sys
+kept, temporary = clustrio.Server({str(tmp_path)!r}).start(), clustrio.Server().start()
+if os.fork() == 0:
+    sys.exit()
+os.wait()
+kept.client().set("k", "v")
+print(temporary.directory.exists(), temporary.directory)
+"""
+    ended = subprocess.run(
+        [sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=True
+    )
+    existed, folder = ended.stdout.split()
+    assert (existed, Path(folder).exists(), ended.stderr) == ("True", False, "")
+    with Server(tmp_path) as server:
+        assert server.client().get("k") == b"v"

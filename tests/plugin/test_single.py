@@ -1,0 +1,49 @@
+"""The fixtures of a single server, in an empty project."""
+
+from typing import Final
+
+import pytest
+
+pytest_plugins = ["pytester"]
+pytestmark = pytest.mark.slow
+
+TESTS: Final = """
+import pytest
+
+@pytest.mark.parametrize("again", range(3))
+def test_blocking(redis_client, redis_server, again):
+    assert redis_client.incr("n") == 1
+    assert redis_client.config_get("maxmemory") == {"maxmemory": "0"}
+    redis_client.config_set("maxmemory", "1gb")
+    redis_client.set("code", 1, ex=60)
+    redis_server.advance(60)
+    assert redis_client.get("code") is None
+
+@pytest.mark.asyncio
+async def test_asyncio(async_redis_client, redis_client):
+    assert await async_redis_client.incr("n") == 1
+    assert redis_client.incr("n") == 2
+
+@pytest.mark.anyio
+async def test_anyio(async_redis_client):
+    assert await async_redis_client.incr("n") == 1
+
+class TestOwnFixtures:
+    @pytest.fixture
+    def redis_server(self):
+        return "mine"
+
+    @pytest.fixture
+    def redis_client(self, redis_server):
+        return redis_server
+
+    def test_they_win(self, redis_client):
+        assert redis_client == "mine"
+"""
+
+
+def test_each_test_gets_a_clean_server_in_any_loop_and_worker(pytester: pytest.Pytester) -> None:
+    pytester.makepyfile(TESTS)
+    result = pytester.runpytest_subprocess("-n", "2", "-W", "error::ResourceWarning")
+    # anyio also runs its tests on trio, which redis-py cannot.
+    result.assert_outcomes(passed=6, skipped=1)

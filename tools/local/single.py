@@ -1,0 +1,268 @@
+"""`Server`: one server in a thread of this process, for scripts, notebooks and tests.
+
+It is a node as `LocalCluster` runs them, without the cluster mode. Rule: everything that can be
+wrong with a start is an error of one line, raised before `start` returns.
+"""
+
+import atexit
+import contextlib
+import fcntl
+import gc
+import os
+import shutil
+from collections.abc import Callable, Iterator, Mapping
+from datetime import timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, Self
+from urllib.parse import quote
+from weakref import WeakSet
+
+from ..common.skipped_time import skip
+from .errors import LocalClusterError, NodeDownError, NodeStartError
+from .folders import LOG_FILE, MARK, ClusterFolder, node_folders
+from .off_loop import run_off_loop
+from .ports import HOST, ReservedPort, reserve_port
+from .redis_py import client_class
+
+if TYPE_CHECKING:
+    from redis import Redis
+    from redis.asyncio import Redis as AsyncioRedis
+
+    from .threads import NodeThread
+
+#: Directives that `options` cannot set, and what to use instead.
+_INSTEAD: Final = {"port": "port=", "dir": "directory="}
+#: The clock of a server has 64 bits, also in microseconds.
+_AHEAD_MAX_S: Final = 1000 * 365 * 86_400
+
+
+class Server:
+    """A single server in this process, to be used with `with` or `async with`.
+
+    ```python
+    with clustrio.Server() as server:
+        client = server.client()
+        client.set("code", "1234", ex=60)
+        server.advance(61)
+        assert client.get("code") is None
+    ```
+    """
+
+    #: The address that clients use.
+    host: Final = HOST
+
+    def __init__(
+        self,
+        directory: str | os.PathLike[str] | None = None,
+        *,
+        port: int | None = None,
+        options: Mapping[str, str | int] | None = None,
+    ) -> None:
+        """Describe a server; `with` or `start()` starts it.
+
+        directory: keeps the data, and loads what is there; by default, nothing is kept.
+        port: by default, a free one.
+        options: directives of redis.conf, such as `{"maxmemory": "100mb"}`.
+        """
+        self._directory = None if directory is None else Path(directory)
+        self._wanted_port = port
+        self._options = {name.lower(): str(value) for name, value in (options or {}).items()}
+        for name, instead in _INSTEAD.items():
+            if name in self._options:
+                raise LocalClusterError(f"{name!r} is not one of the options: use {instead}")
+        if self._options.get("cluster-enabled", "no").lower() != "no":
+            raise LocalClusterError("a Server is not a cluster: use clustrio.LocalCluster()")
+        self._stack = contextlib.ExitStack()
+        self._clients: WeakSet[Redis] = WeakSet()
+        self._node: NodeThread | None = None
+
+    def __repr__(self) -> str:
+        return f"<Server: {f'{self.host}:{self.port}' if self.is_running else 'not running'}>"
+
+    # --- start and end ----------------------------------------------------------------------
+
+    def start(self) -> Self:
+        """Start the server; returns when it has loaded its data and serves requests."""
+        if self.is_running:
+            raise LocalClusterError("the server is already running")
+        self.close()
+        self._pid = os.getpid()
+        atexit.register(self.close)
+        try:
+            wanted = self._wanted_port
+            reserved = ReservedPort(wanted, has_bus=False) if wanted else reserve_port()
+            self._stack.callback(reserved.release)
+            self._port = reserved.port
+            self._folder = ClusterFolder(self._directory, watched=True)
+            self._stack.callback(self._folder.close)
+            self._stack.enter_context(_locked(self._folder.path))
+            self._launch()
+        except BaseException:
+            self.close()
+            raise
+        return self
+
+    def _launch(self) -> None:
+        with _without_collections():
+            from .shape import server_options, with_place
+            from .threads import NodeThread
+
+            options = server_options(
+                self._port,
+                self._folder.path,
+                list(with_place(self._options)),
+                keeps_data=self._directory is not None,
+            )
+            self._node = node = NodeThread("the server", options)
+            node.wait_until_ready()
+        if not node.wait_until_loaded():
+            why = self.log().rstrip().rpartition("\n")[2].partition(" # ")[2]
+            raise NodeStartError(f"the server cannot load the data in {self.directory}: {why}")
+
+    def close(self) -> None:
+        """Stop the server, and close its blocking clients; may be called twice.
+
+        A program that ends does this by itself.
+        """
+        atexit.unregister(self.close)
+        node, self._node = self._node, None
+        if node is not None and self._pid != os.getpid():
+            # A forked process has neither the thread nor the right to remove the files.
+            self._stack.pop_all()
+            return
+        with self._stack:
+            for client in list(self._clients):
+                client.close()
+            if node is not None and node.thread.is_alive():
+                node.shut_down()
+
+    def __enter__(self) -> Self:
+        return self.start()
+
+    def __exit__(self, *exc_info: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        await run_off_loop(self.start)
+        return self
+
+    async def __aexit__(self, *exc_info: object) -> None:
+        await run_off_loop(self.close)
+
+    @property
+    def is_running(self) -> bool:
+        """Whether it was started, and has been neither closed nor told to SHUTDOWN."""
+        return self._node is not None and self._node.thread.is_alive()
+
+    def _started(self) -> "NodeThread":
+        if self._node is None:
+            raise NodeDownError("the server is not running: use `with`, or call start()")
+        return self._node
+
+    # --- addresses and clients --------------------------------------------------------------
+
+    @property
+    def port(self) -> int:
+        """The port that clients use."""
+        self._started()
+        return self._port
+
+    @property
+    def url(self) -> str:
+        """For any client that takes a URL; it contains the password, if `options` set one."""
+        password = self._options.get("requirepass")
+        login = f":{quote(password, safe='')}@" if password else ""
+        return f"redis://{login}{self.host}:{self.port}"
+
+    @property
+    def directory(self) -> Path:
+        """Where its files are; a temporary folder unless one was given."""
+        self._started()
+        return self._folder.path
+
+    def client(self, **options: object) -> "Redis":
+        """A redis-py client, which the server's end closes. `options` go to `redis.Redis`."""
+        make: Callable[..., Redis] = client_class("redis", "Redis")
+        client = make(**self._client_options(options))
+        self._clients.add(client)
+        return client
+
+    def async_client(self, **options: object) -> "AsyncioRedis":
+        """A redis-py client for asyncio; `async with` it, or await its `aclose`."""
+        make: Callable[..., AsyncioRedis] = client_class("redis.asyncio", "Redis")
+        return make(**self._client_options(options))
+
+    def _client_options(self, options: Mapping[str, object]) -> dict[str, object]:
+        password = self._options.get("requirepass") or None
+        return {"host": self.host, "port": self.port, "password": password, **options}
+
+    def log(self) -> str:
+        """What the server has written to its log."""
+        path = self.directory / self._options.get("logfile", LOG_FILE)
+        return path.read_text(errors="replace") if path.is_file() else ""
+
+    # --- for tests --------------------------------------------------------------------------
+
+    def advance(self, time: float | timedelta) -> None:
+        """Move the server's clock forward, by seconds or a timedelta; it keeps running from there.
+
+        When this returns, keys and hash fields have expired, blocked clients have timed out, and
+        idle times and TIME have grown as if that time had passed. So have the values of
+        `clustrio.Cache`. The clock of your own program does not move.
+        """
+        seconds = time.total_seconds() if isinstance(time, timedelta) else time
+        if not 0 <= seconds <= _AHEAD_MAX_S:
+            raise LocalClusterError(f"the clock moves forward by 0 s to 1000 years, not {time!r}")
+        # A key still exists in the last millisecond of its lifetime.
+        milliseconds = round(seconds * 1000) + 1
+        self._started().run(lambda server: server.advance(milliseconds))
+        skip(seconds)
+
+    def reset(self) -> None:
+        """Make the server as it was at its start, at the same port; clients are disconnected.
+
+        That covers keys, scripts, functions, indexes, users, the configuration and the clock.
+        """
+        node = self._started()
+        if self._directory is not None:
+            raise LocalClusterError(f"reset() would delete the data in {self.directory}")
+        if node.thread.is_alive():
+            if node.run(lambda server: server.clear()):
+                return
+            node.end(in_order=False)
+        for path in self.directory.iterdir():
+            if path.is_dir():
+                shutil.rmtree(path)
+            elif path.name != MARK:
+                path.unlink()
+        self._launch()
+
+
+@contextlib.contextmanager
+def _locked(folder: Path) -> Iterator[None]:
+    """Keep other servers out of a folder, because two would damage each other's files."""
+    if node_folders(folder):
+        raise LocalClusterError(f"{folder} holds a cluster: choose another folder for a server")
+    descriptor = os.open(folder, os.O_RDONLY)
+    try:
+        try:
+            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise LocalClusterError(
+                f"another server uses {folder}: close it first, or choose another folder"
+            ) from None
+        yield
+    finally:
+        os.close(descriptor)
+
+
+@contextlib.contextmanager
+def _without_collections() -> Iterator[None]:
+    """Loading a server creates many objects and no garbage; looking for some slows it down."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
