@@ -23,7 +23,7 @@ from .commands.client import describe
 from .config import Config
 from .core import Loop
 from .data.clock import Clock
-from .data.expiry import ExpiryCycle, expire_own_keys
+from .data.expiry import ExpiryCycle
 from .data.field_expiry import FieldExpiryCycle
 from .dispatch.acl.accounts import Accounts
 from .dispatch.acl.users import make_default_user
@@ -97,10 +97,10 @@ class Machine:
         add(self._kernel.records)
         self.chores = add(self._kernel.chores)
         self._switches = add(DebugSwitches())
-        self._field_expiry = FieldExpiryCycle(self.keyspace, timer)
+        self._field_expiry = FieldExpiryCycle(self.keyspace, self.chores, self._may_expire)
         self._producer_expiry = ProducerExpiryCycle(self._kernel.limits.producers)
-        self._expiry_cycles: dict[int, ExpiryCycle] = {}
-        self._expiry = self.chores.add("expiry", self._expire_keys, int, high_backlog=1, share=0.25)
+        garbage = self._kernel.garbage
+        self._expiry = ExpiryCycle(self.keyspace, garbage, self.chores, self._may_expire)
         self.clients = add(Clients(self._kernel, make_default_user()))
         self.gate = add(make(Gate))
         self.accounts = add(make(Accounts, describe))
@@ -117,11 +117,7 @@ class Machine:
         #: Removes a client.
         self.disconnect = self.clients.disconnect
         #: The tasks of each tick, in order.
-        self.ticks: list[Callable[[], None]] = [
-            holds.on_tick,
-            self._kernel.garbage,
-            self.keyspace.compaction.run,
-        ]
+        self.ticks: list[Callable[[], None]] = [holds.on_tick]
         #: The cluster state; None if the cluster mode is off.
         self.cluster: Cluster | None = None
         self._add_features()
@@ -199,7 +195,7 @@ class Machine:
         self.parts[PubSub].join(cluster.publish)
         self.replication.online_listeners.append(cluster.marks.on_replica_online)
         self.parts[Running].listeners.append(cluster.keep_alive)
-        self.ticks += [cluster.trimmer.on_tick, migration.on_tick]
+        self.ticks += [migration.on_tick]
         return cluster
 
     # --- clients -----------------------------------------------------------------------------
@@ -215,10 +211,7 @@ class Machine:
         self.clients.end_waits()
         if self._switches.cron_is_paused or self.loading.is_active:
             return
-        if self._switches.active_expiry and not self.clock.is_paused:
-            self._expiry.wake()
-        if self._switches.active_expiry:
-            self._field_expiry.run()
+        self._expiry.on_tick(self.config.active_expire_effort)
         if self.persistence.child is None:
             # Reading an object changes its reference count, and a child's snapshot would make the
             # system copy the memory page.
@@ -230,23 +223,8 @@ class Machine:
         self.chores.on_tick()
         self.chores.run_until(is_time_up)
 
-    def _expire_keys(self, is_time_up: Callable[[], bool]) -> bool:
-        if self.clock.is_paused or self.loading.is_active:
-            return False
-        before = self.keyspace.expired_count
-        started_ns = self._kernel.timer()
-        for database in self.keyspace.existing():
-            if not database.lifetime_count:
-                continue
-            if database.is_replica:
-                expire_own_keys(database, is_time_up)
-                continue
-            cycle = self._expiry_cycles.get(database.index)
-            if cycle is None:
-                cycle = self._expiry_cycles[database.index] = ExpiryCycle(database)
-            cycle.run(is_time_up)
-            if is_time_up():
-                break
-        elapsed_ms = (self._kernel.timer() - started_ns) // 1_000_000
-        self._kernel.records.latency.note("expire-cycle", elapsed_ms)
-        return self.keyspace.expired_count > before and is_time_up()
+    def _may_expire(self) -> bool:
+        """Whether keys and fields that no client accesses may be deleted now."""
+        switches = self._switches
+        is_halted = switches.cron_is_paused or self.clock.is_paused or self.loading.is_active
+        return switches.active_expiry and not is_halted

@@ -1,19 +1,20 @@
 """Deletes the keys of slots that this node no longer owns.
 
 The table of a slot is removed from the database in one step, and freed later. Replicas and the
-AOF need a deletion for each key. This takes time if there are many, so it is done in
-portions on each tick. That is safe as long as no client can write to the slot: before the slot
+AOF need a deletion for each key. This takes time if there are many, so it is
+a chore. That is safe as long as no client can write to the slot: before the slot
 returns, `flush` sends the remaining deletions.
 """
 
 from collections import OrderedDict
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from typing import Final
 
 from ..data.database import Database
 from ..dispatch.kernel import Kernel
 
-_KEYS_PER_TICK: Final = 5000
+#: With this many slots to propagate, the chore gets all the time that it can.
+_HIGH_BACKLOG: Final = 4096
 #: The number of keys in one command.
 _PORTION: Final = 200
 
@@ -32,6 +33,7 @@ class SlotTrimmer:
         self.cancelled_count = 0
         #: Keys propagated since the last time when none were pending.
         self.propagated_key_count = 0
+        kernel.chores.add("trimming", self._step, self._pending.__len__, high_backlog=_HIGH_BACKLOG)
 
     @property
     def running_count(self) -> int:
@@ -102,18 +104,19 @@ class SlotTrimmer:
             self.completed_count += 1
             self._propagate(place[1], self._pending.pop(place))
 
-    def on_tick(self) -> None:
+    def _step(self, is_time_up: Callable[[], bool]) -> bool:
         """Propagate some more deletions."""
-        budget = _KEYS_PER_TICK
-        while self._pending and budget > 0:
+        while self._pending:
             place, keys = next(iter(self._pending.items()))
-            portion = keys[-budget:]
-            del keys[-budget:]
-            budget -= len(portion)
-            self._propagate(place[1], portion)
+            portion = keys[-_PORTION:]
+            del keys[-_PORTION:]
             if not keys:
                 self.completed_count += 1
                 del self._pending[place]
+            self._propagate(place[1], portion)
+            if is_time_up():
+                break
+        return bool(self._pending)
 
     def _propagate(self, database: int, keys: list[bytes]) -> None:
         effects = self._kernel.keyspace.effects

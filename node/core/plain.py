@@ -9,8 +9,9 @@ from .call.call import integer_in as integer_of
 from .loop.held_replies import HeldReplies
 from .loop.loop import CommandBase, DataPlaneBase, Loop, SessionBase
 from .state import ClockBase, EffectsBase, Limits, MemoryBudget, Statistics
+from .store.removed import Removed
 from .store.snapshot import checksum, decode_listpack, decode_texts, encode_elements, join_texts
-from .store.store import Removed, Store
+from .store.store import Store
 from .types.hashes import HashValue
 from .types.lists import ListValue, add_listpack, list_nodes
 from .types.members import join_members

@@ -19,10 +19,11 @@ STEP_NS: Final = 500_000
 LEAST_SHARE: Final = 0.05
 #: The share of all chores together if they are far behind.
 _MOST_SHARE: Final = 0.6
-#: After a long pass, chores make up for at most this much of the time that has passed.
-_CREDIT_NS: Final = 4_000_000
 #: Steps that are due follow each other for at most this long; then clients are served again.
-_TURN_NS: Final = 1_500_000
+_TURN_NS: Final = 1_000_000
+#: If the pass before took longer, the turn may do so too, up to this. Otherwise, long pipelines
+#: would write keys faster than they can expire.
+_LONGEST_TURN_NS: Final = 25_000_000
 
 #: Works until its argument returns True, but always does a little. Returns whether it can continue
 #: at once: False if it is done, or waits for something.
@@ -43,6 +44,8 @@ class Chore:
     high_backlog: int
     #: The share of the time that it gets under any load.
     share: float
+    #: The event under which LATENCY records a long step, if any.
+    latency_event: str
     _on_wake: Callable[["Chore"], None]
     is_awake: bool = False
     #: When its next step is due, even if clients are waiting.
@@ -62,7 +65,9 @@ class Chores:
     """The chores of one node, and whose turn it is."""
 
     def __init__(self, timer: Callable[[], int]) -> None:
-        self._timer = timer
+        self.timer = timer
+        #: When the clients last got their turn while a chore was awake.
+        self._rested_since_ns = 0
         self._by_name: dict[str, Chore] = {}
         #: The chores that have asked for steps.
         self.awake: list[Chore] = []
@@ -70,6 +75,8 @@ class Chores:
         self.on_wake: Callable[[], object] = tuple
         #: Called after each step, to deliver its effects.
         self.after_step: Callable[[], object] = tuple
+        #: Takes the `latency_event` of a step, and its milliseconds.
+        self.note_latency: Callable[[str, int], None] = lambda event, milliseconds: None
 
     def add(
         self,
@@ -79,10 +86,12 @@ class Chores:
         *,
         high_backlog: int,
         share: float = LEAST_SHARE,
+        latency_event: str = "",
     ) -> Chore:
         """Register a chore, which sleeps; see `Chore` for the arguments."""
         assert name not in self._by_name, name
-        chore = self._by_name[name] = Chore(name, step, backlog, high_backlog, share, self._on_wake)
+        chore = Chore(name, step, backlog, high_backlog, share, latency_event, self._on_wake)
+        self._by_name[name] = chore
         return chore
 
     def __getitem__(self, name: str) -> Chore:
@@ -93,7 +102,10 @@ class Chores:
 
     def _on_wake(self, chore: Chore) -> None:
         # Sleeping earns no time.
-        chore.due_ns = max(chore.due_ns, self._timer())
+        now_ns = self.timer()
+        chore.due_ns = max(chore.due_ns, now_ns)
+        if not self.awake:
+            self._rested_since_ns = now_ns
         self.awake.append(chore)
         self.on_wake()
 
@@ -112,30 +124,32 @@ class Chores:
 
     def due_in_ns(self) -> int:
         """How long clients may go first; some chore must be awake."""
-        return min(chore.due_ns for chore in self.awake) - self._timer()
+        return min(chore.due_ns for chore in self.awake) - self.timer()
 
     def run_next(self) -> None:
         """No client is waiting: run one step, whether it is due or not."""
         if self.awake:
-            self._run(min(self.awake, key=_DUE))
+            self._rested_since_ns = self._run(min(self.awake, key=_DUE), _TURN_NS)
 
     def run_due(self) -> None:
         """Clients are waiting: run only the steps that the chores' shares call for."""
-        started_ns = now_ns = self._timer()
-        while self.awake and now_ns - started_ns < _TURN_NS:
+        started_ns = now_ns = self.timer()
+        turn_ns = min(max(_TURN_NS, started_ns - self._rested_since_ns), _LONGEST_TURN_NS)
+        while self.awake and now_ns - started_ns < turn_ns:
             chore = min(self.awake, key=_DUE)
             if chore.due_ns > now_ns:
-                return
-            now_ns = self._run(chore)
+                break
+            now_ns = self._run(chore, turn_ns)
+        self._rested_since_ns = now_ns
 
     def run_until(self, is_time_up: Callable[[], bool]) -> None:
         """Run steps until all chores sleep, or the time is up. For nodes without a scheduler."""
         while self.awake and not is_time_up():
             self.run_next()
 
-    def _run(self, chore: Chore) -> int:
+    def _run(self, chore: Chore, turn_ns: int) -> int:
         """Run one step; returns the time at its end."""
-        timer = self._timer
+        timer = self.timer
         started_ns = timer()
         ends_ns = started_ns + STEP_NS
         urgency = min(1.0, chore.backlog() / max(1, chore.high_backlog))
@@ -152,8 +166,10 @@ class Chores:
         chore.steps += 1
         chore.spent_ns += took_ns
         chore.longest_step_ns = max(chore.longest_step_ns, took_ns)
-        # Steps in idle time are free, so the count begins now at the latest.
-        since_ns = min(max(chore.due_ns, started_ns - _CREDIT_NS), started_ns)
+        if chore.latency_event:
+            self.note_latency(chore.latency_event, took_ns // 1_000_000)
+        # It makes up only for the last few turns that it has missed. Steps in idle time are free.
+        since_ns = min(max(chore.due_ns, started_ns - 4 * turn_ns), started_ns)
         # A step that the system has interrupted must not cost the chore many turns.
-        chore.due_ns = since_ns + int(min(took_ns, _TURN_NS) / share)
+        chore.due_ns = since_ns + int(min(took_ns, 4 * STEP_NS) / share)
         return now_ns

@@ -5,41 +5,55 @@ registered here. When more than `_LEFT_OPEN` are registered, the oldest are pack
 in constant use is unpacked only once per thousand uses of others, and a data set of millions of
 small collections takes little more memory than Redis' listpacks.
 
-Nothing is packed while a command runs, because the command may hold a reference to the value. `run`
-is called between passes and ticks, after all replies have been sent.
+Nothing is packed while a command runs, because the command may hold a reference to the value.
+So this is a chore.
 """
 
 from collections import deque
+from collections.abc import Callable
 from typing import Final
 
 from ..core import Store
+from .chores import Chores
 
 #: The number of collections that stay unpacked.
 _LEFT_OPEN: Final = 1024
-#: The number of collections packed in one call, which takes 1 to 3 ms.
-_AT_ONCE: Final = 1024
+#: The number of collections packed between two reads of the clock.
+_BATCH: Final = 32
+#: The chore wakes up for this many, which is about one step.
+_WORTHWHILE: Final = 256
 
 
 class Compaction:
     """The collections of one keyspace that are unpacked, or were when they were registered."""
 
-    __slots__ = ("_noted",)
+    __slots__ = ("_noted", "_wake")
 
     def __init__(self) -> None:
         self._noted: deque[tuple[Store, bytes]] = deque()
+        self._wake: Callable[[], object] = tuple
+
+    def join(self, chores: Chores) -> None:
+        """Pack collections from now on."""
+        self._wake = chores.add("packing", self.step, self.backlog, high_backlog=_LEFT_OPEN).wake
 
     def note(self, database: Store, key: bytes) -> None:
         """Register the collection under `key`, which is in use."""
         self._noted.append((database, key))
+        if len(self._noted) >= _LEFT_OPEN + _WORTHWHILE:
+            self._wake()
 
-    @property
-    def is_due(self) -> bool:
-        """Whether `run` has anything to do."""
-        return len(self._noted) > _LEFT_OPEN
+    def backlog(self) -> int:
+        """The number of collections to pack."""
+        return max(0, len(self._noted) - _LEFT_OPEN)
 
-    def run(self) -> None:
+    def step(self, is_time_up: Callable[[], bool]) -> bool:
         """Pack the collections that were registered first. No command may be running."""
         noted = self._noted
-        for _ in range(min(len(noted) - _LEFT_OPEN, _AT_ONCE)):
-            database, key = noted.popleft()
-            database.pack(key)
+        while count := min(self.backlog(), _BATCH):
+            for _ in range(count):
+                database, key = noted.popleft()
+                database.pack(key)
+            if is_time_up():
+                break
+        return len(noted) > _LEFT_OPEN

@@ -30,7 +30,7 @@ _TRIES: Final = 100
 _FIELDS_PER_COMMAND: Final = 512
 
 
-def _nothing() -> None:
+def _nothing(count: int) -> None:
     """The default for `count_expired`."""
 
 
@@ -77,8 +77,8 @@ class Database(Store):
         self.scratch: dict[Any, Any] = {}
         #: The hashes with fields that expire, and when the next one does. Some may be gone.
         self.volatile_hashes = FieldExpiry()
-        #: Called for each expired key.
-        self.count_expired: Callable[[], None] = _nothing
+        #: Called with the number of keys that have expired.
+        self.count_expired: Callable[[int], None] = _nothing
 
     # --- what the store asks for -----------------------------------------------------------------
 
@@ -228,10 +228,8 @@ class Database(Store):
     def remove_expired(self, key: bytes) -> None:
         """Delete an expired key, and propagate a `DEL` before the running command."""
         self.remove(key)
-        self.effects.propagate_before(self.index, (b"DEL", key))
-        if self.effects.observed:
-            self.effects.record_change(self.index, key, "x", b"expired")
-        self.count_expired()
+        self.effects.record_removal(self.index, key, "x", b"expired")
+        self.count_expired(1)
 
     # --- the whole database ----------------------------------------------------------------------
 

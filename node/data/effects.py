@@ -24,6 +24,7 @@ from ..resp.encoder import pack_bulks
 #: Classes of events that are recorded only if a consumer asks for them: a missing key, a new key,
 #: an overwritten value, a new type.
 RARE_KINDS: Final = frozenset("mnoc")
+_DEL: Final = b"*2\r\n$3\r\nDEL\r\n$%d\r\n%b\r\n"
 
 
 class Audience(IntFlag):
@@ -227,6 +228,24 @@ class Effects(EffectsBase):
             self.pending = True
             self._commands.append(Propagated(database, args))
 
+    def record_removal(self, database: int, key: bytes, kind: str, event: bytes) -> None:
+        """Record that a key has expired or was evicted, and propagate a DEL."""
+        self.propagate_before(database, (b"DEL", key))
+        self.record_change(database, key, kind, event)
+
+    def report_removals(self, database: int, keys: list[bytes], kind: str, event: bytes) -> None:
+        """`record_removal` and `deliver` for many keys, between commands."""
+        if not self._only_streams():
+            for key in keys:
+                self.record_removal(database, key, kind, event)
+            self.deliver(is_one=False)
+        elif self.observed and keys:
+            self.propagate(database, b"".join([_DEL % (len(key), key) for key in keys]))
+
+    def _only_streams(self) -> bool:
+        """Whether encoded commands are all that consumers need, and may go to them at once."""
+        return not (self.pending or self.wants_events or self.wants_all or self.depth)
+
     def finish_command(self, database: int, args: Sequence[bytes], dirty_before: int) -> None:
         """End a command and settle what to propagate; with empty `args`, only what it requested."""
         instead, self._instead = self._instead, None
@@ -238,7 +257,7 @@ class Effects(EffectsBase):
 
     def settle(self, database: int, args: list[bytes], dirty_before: int) -> None:
         """`finish_command` and `deliver`, for a command that changed or recorded something."""
-        if not (self.pending or self.wants_events or self.wants_all or self.depth):
+        if self._only_streams():
             self.propagate(database, pack_bulks(tuple(args)))
             return
         self.finish_command(database, args, dirty_before)

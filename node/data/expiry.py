@@ -1,68 +1,129 @@
-"""Active expiry: deletes expired keys that no client accesses.
+"""Active expiry: a chore that deletes expired keys that no client accesses.
 
-Slots are visited in turn. Like Redis, a cycle continues while it finds many expired keys, within a
-time budget set by the caller. The budget is at most a quarter of the node's time, in short pieces,
-so even a million keys that expire at once delay clients by only a few milliseconds.
+A cursor goes round the keys of each database. On each tick it checks a sample, and like Redis, it
+continues for as long as many of the keys have expired. The more of them have, the more time the
+chore gets. The core finds and deletes them in batches.
 """
 
 from collections.abc import Callable
 from itertools import islice
 from typing import Final
 
+from .chores import Chores
 from .database import Database
+from .keyspace import Keyspace
+from .lazyfree import LazyFree
 
-#: Expiry times checked between two reads of the clock.
-_PIECE: Final = 512
-#: If a smaller share of the checked keys has expired, the cycle ends.
-_WORTHWHILE_SHARE: Final = 0.1
+#: Expiry times checked between two reads of the clock; fewer if each deletion is an event.
+_BATCH: Final = 256
+_BATCH_WITH_EVENTS: Final = 32
+#: The share of expired keys is judged by this many.
+_SAMPLE: Final = 512
+#: Where few keys are volatile, a sample ends after this many batches, which take about 1 ms.
+_SAMPLE_BATCHES: Final = 16
+#: With this share of expired keys at the cursor, the chore gets all the time that it can.
+_URGENT_SHARE: Final = 0.2
+
+
+class _Cursor:
+    """Where expiry is in one database, and what it has found lately."""
+
+    __slots__ = ("batches", "checked", "expired", "position", "wanted")
+
+    def __init__(self) -> None:
+        self.position = 0
+        #: How many keys and batches the sample of this tick still needs.
+        self.wanted = self.batches = 0
+        #: Counts in which older batches weigh less and less.
+        self.checked = self.expired = 0.0
+
+    @property
+    def expired_share(self) -> float:
+        return self.expired / self.checked if self.checked else 0
+
+    def count(self, checked: int, expired: int, batch: int) -> None:
+        self.wanted -= checked
+        self.batches -= 1
+        kept = 1 - batch / _SAMPLE
+        self.checked, self.expired = self.checked * kept + checked, self.expired * kept + expired
 
 
 class ExpiryCycle:
-    """Deletes the expired keys of one database in small steps."""
+    """Deletes the expired keys of all databases."""
 
-    __slots__ = ("_database", "_position")
+    def __init__(
+        self, keyspace: Keyspace, garbage: LazyFree, chores: Chores, may_run: Callable[[], bool]
+    ) -> None:
+        self._keyspace, self._garbage, self._may_run = keyspace, garbage, may_run
+        #: The databases with something to check; the next one is first.
+        self._due: dict[Database, _Cursor] = {}
+        self._cursors: dict[Database, _Cursor] = {}
+        #: If a smaller share of the checked keys has expired, the rest waits for the next tick.
+        self._tolerated_share = 0.1
+        self._chore = chores.add(
+            "expiry", self._step, self._backlog, high_backlog=1, latency_event="expire-cycle"
+        )
 
-    def __init__(self, database: Database) -> None:
-        self._database = database
-        self._position = 0
+    def on_tick(self, effort: int) -> None:
+        """Begin a sample in each database; `effort` is `active-expire-effort`."""
+        self._tolerated_share = (11 - effort) / 100
+        volatile_count = 0
+        for database in self._keyspace.existing() if self._may_run() else ():
+            count = len(database.own_volatile_keys or ())
+            count = count if database.is_replica else database.lifetime_count
+            if count:
+                cursor = self._cursors.setdefault(database, _Cursor())
+                cursor.wanted, cursor.batches = min(count, _SAMPLE), _SAMPLE_BATCHES
+                self._due[database] = cursor
+                self._chore.wake()
+                volatile_count += count
+        self._chore.high_backlog = int(volatile_count * _URGENT_SHARE)
 
-    def run(self, is_time_up: Callable[[], bool]) -> int:
-        """Delete expired keys until few are left or the time is up; returns their number."""
-        database = self._database
-        removed = checked = 0
-        while checked < (volatile_count := database.lifetime_count):
-            self._position, passed, expired = database.find_expired(self._position, _PIECE)
-            for key in expired:
-                database.remove_expired(key)
-            removed += len(expired)
-            checked += passed
-            # One batch is a sufficient sample: continue only if many keys have expired.
-            if (
-                not passed
-                or is_time_up()
-                or removed < min(checked, volatile_count) * _WORTHWHILE_SHARE
+    def _backlog(self) -> int:
+        """An estimate of the keys that have expired."""
+        due = self._due.items()
+        return int(sum(each.lifetime_count * cursor.expired_share for each, cursor in due))
+
+    def _step(self, is_time_up: Callable[[], bool]) -> bool:
+        due = self._due
+        if not self._may_run():
+            due.clear()
+        while due:
+            database = next(iter(due))
+            cursor = due.pop(database)
+            self._run_batch(database, cursor)
+            if database.lifetime_count and (
+                (cursor.wanted > 0 and cursor.batches > 0)
+                or (cursor.expired >= 1 and cursor.expired_share >= self._tolerated_share)
             ):
+                due[database] = cursor
+            if is_time_up():
                 break
-        return removed
+        return bool(due)
+
+    def _run_batch(self, database: Database, cursor: _Cursor) -> None:
+        effects = self._keyspace.effects
+        batch = _BATCH_WITH_EVENTS if effects.wants_events or effects.wants_all else _BATCH
+        if database.is_replica:
+            checked, keys = _find_own_expired(database, batch)
+        else:
+            cursor.position, checked, keys = database.find_expired(cursor.position, batch)
+        cursor.count(checked, len(keys), batch)
+        if keys:
+            self._garbage.free_many(database.remove_many(keys))
+            database.count_expired(len(keys))
+            effects.report_removals(database.index, keys, "x", b"expired")
 
 
-def expire_own_keys(database: Database, is_time_up: Callable[[], bool]) -> None:
-    """On a replica: delete expired keys that its own clients wrote.
-
-    Checks some keys in turn, and continues only while most of them have expired.
-    """
+def _find_own_expired(database: Database, most: int) -> tuple[int, list[bytes]]:
+    """On a replica: check the next keys that its own clients wrote; (checked, expired keys)."""
     own = database.own_volatile_keys or {}
-    now_ms = database.clock.now_ms
-    while own:
-        piece = list(islice(own, _PIECE))
-        removed = 0
-        for key in piece:
-            del own[key]
-            at_ms = database.expiry(key)
-            if at_ms is not None and at_ms < now_ms:
-                database.remove_expired(key)
-                removed += 1
-            elif at_ms is not None:
-                own[key] = None
-        if removed * 2 < len(piece) or is_time_up():
-            break
+    checked, expired = list(islice(own, most)), []
+    for key in checked:
+        del own[key]
+        at_ms = database.expiry(key)
+        if at_ms is not None and at_ms < database.clock.now_ms:
+            expired.append(key)
+        elif at_ms is not None:
+            own[key] = None
+    return len(checked), expired

@@ -1,6 +1,6 @@
 """Expires hash fields: they are hidden at once, and deleted soon after.
 
-When a command uses a hash, its expired fields are deleted first and propagated as `HDEL`. The cycle
+When a command uses a hash, its expired fields are deleted first and propagated as `HDEL`. The chore
 in this module deletes the fields of hashes that are not in use. Each database has a list of these
 hashes. It may contain some that were deleted or moved, which are removed from it gradually.
 
@@ -13,13 +13,14 @@ from itertools import islice
 from typing import Final
 
 from ..core import HashValue
+from .chores import Chores
 from .database import Database
 from .keyspace import Keyspace
 
 #: The number of fields deleted between two reads of the clock.
-_PIECE: Final = 512
-#: The time limit per tick.
-_BUDGET_NS: Final = 2_000_000
+_PIECE: Final = 128
+#: The share of a busy node's time. How many fields have expired is not known.
+_SHARE: Final = 0.25
 #: The number of hashes per tick that are checked for whether they still exist.
 _CHECKED_HASHES: Final = 1000
 
@@ -38,29 +39,37 @@ def _forget_gone(db: Database, keys: Iterable[bytes]) -> None:
 
 
 class FieldExpiryCycle:
-    """Deletes some of the expired fields of a node on every tick."""
+    """Deletes the expired fields of a node."""
 
-    def __init__(self, keyspace: Keyspace, timer: Callable[[], int]) -> None:
-        self._keyspace = keyspace
-        self._timer = timer
+    def __init__(self, keyspace: Keyspace, chores: Chores, may_run: Callable[[], bool]) -> None:
+        self._keyspace, self._may_run = keyspace, may_run
+        chores.add("field_expiry", self._step, self._backlog, high_backlog=16, share=_SHARE)
         #: The hashes of a database that are yet to be checked.
         self._database = 0
         self._unchecked: list[bytes] = []
 
-    def run(self) -> None:
-        """Delete expired fields for a limited time."""
-        keyspace, timer = self._keyspace, self._timer
-        clock = keyspace.clock
-        if keyspace.is_replica or clock.is_paused or clock.is_loading:
-            return
-        ends_at_ns = timer() + _BUDGET_NS
-        for db in keyspace.existing():
-            while db.volatile_hashes.at_ms and timer() < ends_at_ns:
-                keys = db.volatile_hashes.take_dead(db.clock.now_ms, 1)
-                if not keys:
-                    break
+    def _due(self) -> list[Database]:
+        """The databases with fields to delete."""
+        now_ms = self._keyspace.clock.now_ms
+        return [
+            db
+            for db in self._keyspace.existing()
+            if (next_ms := db.volatile_hashes.maybe_next_ms()) is not None
+            and next_ms <= now_ms
+            and db.may_remove_fields()
+        ]
+
+    def _backlog(self) -> int:
+        return len(self._due())
+
+    def _step(self, is_time_up: Callable[[], bool]) -> bool:
+        for db in self._due() if self._may_run() else ():
+            while keys := db.volatile_hashes.take_dead(db.clock.now_ms, 1):
                 self._visit(db, keys[0])
-        keyspace.effects.deliver(is_one=False)
+                db.effects.deliver(is_one=False)
+                if is_time_up():
+                    return True
+        return False
 
     def _visit(self, db: Database, key: bytes) -> None:
         db.remove_dead_fields(key, _PIECE)

@@ -86,8 +86,8 @@ class Keyspace:
         """The slots that contain keys in any database."""
         return sorted({slot for each in self._databases.values() for slot in each.filled_slots()})
 
-    def _count_expired(self) -> None:
-        self.expired_count += 1
+    def _count_expired(self, count: int) -> None:
+        self.expired_count += count
 
     def reset_counts(self) -> None:
         """CONFIG RESETSTAT."""

@@ -1,26 +1,26 @@
 """Frees large objects in small steps.
 
 Freeing a million keys takes Python a tenth of a second or more, and blocks all clients. So large
-objects are only detached from the data set, which is fast, and passed to this module. It frees a
-part of them on every tick, and in a real server every few milliseconds.
+objects are only detached from the data set, which is fast, and passed to this module, whose
+chore frees them.
 
 Only objects without other references are taken apart. So a snapshot that is still reading an old
 value, and settings that values share, are not affected.
 """
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from sys import getrefcount
 from typing import Final
 
 from ..core import Removed
+from .chores import Chores
 from .kinds import element_count
 
 #: Values with fewer elements are freed immediately.
 LARGE_ELEMENTS: Final = 4096
-#: The time limit of a call. PERFORMANCE: clients wait meanwhile. With pieces of 10 ms every tenth
-#: of a second, one request in a hundred waited that long while a million keys were freed.
-PIECE_NANOSECONDS: Final = 500_000
+#: With this many elements to free, the chore gets all the time that it can.
+_HIGH_BACKLOG: Final = 1_000_000
 #: Elements released between two reads of the clock.
 _STEP: Final = 256
 #: Types that are freed immediately when they are released.
@@ -31,13 +31,15 @@ _LONELY: Final = 2
 
 
 class LazyFree:
-    """The objects of one node that are waiting to be freed. Call it on every tick."""
+    """The objects of one node that are waiting to be freed."""
 
-    def __init__(self, timer: Callable[[], int]) -> None:
-        self._timer = timer
+    def __init__(self, chores: Chores) -> None:
         self._garbage: list[object] = []
         #: The approximate number of elements that are waiting to be freed.
         self.pending = 0
+        self._chore = chores.add(
+            "freeing", self.step, lambda: self.pending, high_backlog=_HIGH_BACKLOG
+        )
 
     @property
     def is_busy(self) -> bool:
@@ -49,34 +51,40 @@ class LazyFree:
         if len(removed):
             self.pending += len(removed)
             self._garbage.append(removed)
+            self._chore.wake()
 
     def free_later(self, value: object) -> None:
         """Free a value that is about to be deleted; if it is large, in small steps."""
         if element_count(value) >= LARGE_ELEMENTS:
             self.take_value(value)
 
+    def free_many(self, values: Iterable[object]) -> None:
+        """Free values that were removed together; in small steps, if together they are large."""
+        elements = 0
+        for value in values:
+            elements += element_count(value)
+            if elements >= LARGE_ELEMENTS:
+                self.take_value(value)
+
     def take_value(self, value: object) -> None:
         """Free a value that has been removed from its database."""
         self.pending += element_count(value)
         self._garbage.append(value)
+        self._chore.wake()
 
-    def __call__(self) -> None:
-        """Free objects for a limited time."""
+    def step(self, is_time_up: Callable[[], bool]) -> bool:
+        """Free objects for a limited time; returns whether more are waiting."""
         garbage = self._garbage
-        if not garbage:
-            return
-        timer = self._timer
-        deadline = timer() + PIECE_NANOSECONDS
         steps = 0
         while garbage:
             item = garbage.pop()
-            if getrefcount(item) <= _LONELY:
-                steps += self._take_apart(item)
-            if steps >= _STEP:
+            steps += self._take_apart(item) if getrefcount(item) <= _LONELY else 1
+            if steps >= _STEP and garbage:
                 steps = 0
-                if timer() >= deadline:
-                    return
+                if is_time_up():
+                    return True
         self.pending = 0
+        return False
 
     def _take_apart(self, item: object) -> int:
         """Release some of the contents of an object; large ones are added to the heap."""
@@ -94,7 +102,7 @@ class LazyFree:
             self.pending = max(0, self.pending - count)
             if len(item):  # type: ignore[arg-type]
                 garbage.append(item)
-            return count
+            return max(1, count)
         if not isinstance(item, (dict, list, set, deque)) or not item:
             _strip(item, garbage)
             return 1

@@ -57,9 +57,11 @@ class Kernel:
         #: The work between requests.
         self.chores = Chores(timer)
         self.chores.after_step = partial(self.keyspace.effects.deliver, is_one=False)
+        self.keyspace.compaction.join(self.chores)
         #: Frees large objects in small steps.
-        self.garbage = LazyFree(timer)
+        self.garbage = LazyFree(self.chores)
         #: Filled in by `PubSub`.
         self.channels = Channels()
         self.run_id = b"%040x" % rng.getrandbits(160)
         self.records = Records(clock, config.is_sensitive)
+        self.chores.note_latency = self.records.latency.note

@@ -2,8 +2,13 @@
 
 The limit applies to the data plus the buffers of clients. Measuring takes time on every write, so
 it is enabled only while a limit is set, and the clients' buffers are measured only now and then.
+
+A command waits only for a few evictions. If more are needed, because the limit was lowered or a
+value was huge, a chore does the rest. Until it has finished, commands only make room for what they
+add. Once a cache is full, the chore also keeps a little memory free, so that few commands wait.
 """
 
+from collections.abc import Callable
 from typing import Final
 
 from ..core import NO_EVICTION
@@ -19,8 +24,13 @@ from ..dispatch.transaction import flags_of
 from ..errors import OUT_OF_MEMORY
 from .client_eviction import clients_bytes, next_check_ms
 
-#: Per second, the timer may spend as much time on evictions as this many requests.
-_TIME_LIMITS_PER_SECOND: Final = 200
+#: Keys evicted between two reads of the clock.
+_BATCH: Final = 32
+#: The memory that a full cache keeps free: a share of the limit, up to a size. Small caches keep
+#: none, because each of their keys counts.
+_RESERVE_SHARE: Final = 0.005
+_RESERVE_MAX_BYTES: Final = 4 << 20
+_RESERVE_FROM_LIMIT_BYTES: Final = 32 << 20
 
 
 class Eviction:
@@ -34,10 +44,18 @@ class Eviction:
         self.policy = Policy.NOEVICTION
         self._clients_bytes = 0
         self._next_check_ms = 0
+        #: By how much the limit may be exceeded, because the chore is still evicting that.
+        self._overdraft_bytes = 0
+        #: `evicted_count` when the limit was set. Until it changes, the cache has not been full.
+        self._evicted_before = 0
+        self._chore = kernel.chores.add(
+            "eviction", self._step, self._backlog, high_backlog=4 * _RESERVE_MAX_BYTES
+        )
 
     def set_limit(self, limit_bytes: int) -> None:
         """Apply a new value of `maxmemory`; 0 means no limit."""
-        self.limit_bytes = limit_bytes
+        self.limit_bytes, self._overdraft_bytes = limit_bytes, 0
+        self._evicted_before = self._kernel.keyspace.budget.evicted_count
         self._kernel.keyspace.measure(bool(limit_bytes))
         self._gate.set_check(Step.MEMORY, self._before_command if limit_bytes else None)
         self._kernel.keyspace.measure_metadata()
@@ -48,13 +66,14 @@ class Eviction:
         # The loop compares the keys with the rest, and calls `_before_command` above that.
         budget = self._kernel.keyspace.budget
         budget.is_limited = bool(self.limit_bytes)
-        budget.limit_bytes = self.limit_bytes - self._clients_bytes
+        budget.limit_bytes = self.limit_bytes - self._clients_bytes + self._overdraft_bytes
         self._next_check_ms = next_check_ms(self._kernel, self._clients)
 
     def set_policy(self, policy: Policy) -> None:
         """Apply a new `maxmemory-policy`, and record the accesses that it needs."""
         config = self._kernel.config
         self.policy = policy
+        self._set_overdraft(0)
         budget = self._kernel.keyspace.budget
         budget.order = NO_EVICTION if policy is Policy.NOEVICTION else policy.order
         budget.only_volatile, budget.samples = policy.only_volatile, config.maxmemory_samples
@@ -91,63 +110,101 @@ class Eviction:
             excess = budget.used_bytes - budget.limit_bytes
         return excess
 
-    def make_room(self, requests: int = 1) -> bool:
+    def _set_overdraft(self, size_bytes: int) -> None:
+        self._kernel.keyspace.budget.limit_bytes += size_bytes - self._overdraft_bytes
+        self._overdraft_bytes = size_bytes
+
+    @property
+    def _is_suspended(self) -> bool:
+        kernel = self._kernel
+        is_ignored = kernel.keyspace.is_replica and kernel.config.replica_ignore_maxmemory
+        return is_ignored or kernel.clock.is_paused or kernel.clock.is_loading
+
+    def make_room(self) -> bool:
         """Evict keys until the limit is met; False if the policy permits no more evictions.
 
-        Stops early and returns True if it takes longer than `requests` may be delayed.
+        If that takes longer than a request may be delayed, the rest is left to the chore.
         """
-        if self._excess_bytes() <= 0 or self._kernel.clock.is_paused:
+        if self._excess_bytes() <= 0 or self._is_suspended:
             return True
-        if self._kernel.keyspace.is_replica and self._kernel.config.replica_ignore_maxmemory:
-            return True
-        timer = self._kernel.timer
-        started_ns = timer()
-        tenacity = self._kernel.config.maxmemory_eviction_tenacity
-        ends_ns = started_ns + requests * _time_limit_ns(tenacity)
-        has_victim = True
-        while has_victim and self._excess_bytes() > 0 and timer() <= ends_ns:
-            has_victim = self._evict_one()
-        self._kernel.keyspace.effects.deliver(is_one=False)
-        self._kernel.records.latency.note("eviction-cycle", (timer() - started_ns) // 1_000_000)
-        return has_victim
-
-    def _evict_one(self) -> bool:
-        """Evict the worst key of all databases; False if there is none."""
-        keyspace = self._kernel.keyspace
-        budget = keyspace.budget
-        if budget.order == NO_EVICTION:
+        timer, budget = self._kernel.timer, self._kernel.keyspace.budget
+        ends_ns = timer() + _time_limit_ns(self._kernel.config.maxmemory_eviction_tenacity)
+        if not self._evict(budget.limit_bytes, lambda: timer() > ends_ns):
+            self._set_overdraft(0)
             return False
-        worst: tuple[int, bytes, Database] | None = None
-        for database in keyspace.existing():
-            found = database.victim(budget.order, budget.only_volatile, budget.samples)
-            if found is not None and (worst is None or found[0] > worst[0]):
-                worst = (*found, database)
-        if worst is None:
-            return False
-        _, key, database = worst
-        value = database.stored(key)
-        database.remove(key)
-        if type(value) is not bytes:
-            self._kernel.garbage.free_later(value)
-        budget.evicted_count += 1
-        effects = keyspace.effects
-        if effects.observed:
-            effects.propagate_before(database.index, (b"DEL", key))
-            effects.record_change(database.index, key, "e", b"evicted")
-            if keyspace.metadata_bytes:
-                # An index shrinks when it is notified, and that may already be enough.
-                effects.deliver(is_one=False)
+        if budget.used_bytes > budget.limit_bytes:
+            self._set_overdraft(self._overdraft_bytes + budget.used_bytes - budget.limit_bytes)
+            self._chore.wake()
         return True
 
+    def _target_bytes(self) -> int:
+        """Down to how much memory the chore evicts."""
+        budget = self._kernel.keyspace.budget
+        target_bytes = budget.limit_bytes - self._overdraft_bytes
+        has_been_full = budget.evicted_count != self._evicted_before
+        if has_been_full and self.limit_bytes >= _RESERVE_FROM_LIMIT_BYTES:
+            target_bytes -= min(int(self.limit_bytes * _RESERVE_SHARE), _RESERVE_MAX_BYTES)
+        return target_bytes
+
+    def _backlog(self) -> int:
+        """The bytes to evict."""
+        budget = self._kernel.keyspace.budget
+        if not self.limit_bytes or budget.order == NO_EVICTION or self._is_suspended:
+            return 0
+        return max(0, budget.used_bytes - self._target_bytes())
+
+    def _step(self, is_time_up: Callable[[], bool]) -> bool:
+        if not (self._backlog() and self._evict(self._target_bytes(), is_time_up)):
+            self._set_overdraft(0)
+            return False
+        budget = self._kernel.keyspace.budget
+        self._set_overdraft(max(0, self._overdraft_bytes + budget.used_bytes - budget.limit_bytes))
+        return bool(self._backlog())
+
+    def _evict(self, target_bytes: int, is_time_up: Callable[[], bool]) -> bool:
+        """Evict keys until the target is met or the time is up; False if there are none left."""
+        kernel, keyspace = self._kernel, self._kernel.keyspace
+        if keyspace.budget.order == NO_EVICTION:
+            return False
+        started_ns = kernel.timer()
+        databases = [each for each in keyspace.existing() if each.used_bytes]
+        while has_victim := self._evict_some(databases, target_bytes):
+            if keyspace.budget.used_bytes <= target_bytes or is_time_up():
+                break
+        kernel.records.latency.note("eviction-cycle", (kernel.timer() - started_ns) // 1_000_000)
+        return has_victim
+
+    def _evict_some(self, databases: list[Database], target_bytes: int) -> bool:
+        """Evict the worst keys of all databases; False if there are none."""
+        keyspace = self._kernel.keyspace
+        budget = keyspace.budget
+        if len(databases) == 1:
+            database = databases[0]
+            # An index shrinks when it is notified, and that may already be enough.
+            keys, values = database.evict(target_bytes, 1 if keyspace.metadata_bytes else _BATCH)
+        else:
+            candidates = [
+                (*found, each)
+                for each in databases
+                if (found := each.victim(budget.order, budget.only_volatile, budget.samples))
+            ]
+            if not candidates:
+                return False
+            _, key, database = max(candidates, key=lambda candidate: candidate[0])
+            keys, values = [key], database.remove_many([key])
+        budget.evicted_count += len(keys)
+        self._kernel.garbage.free_many(values)
+        keyspace.effects.report_removals(database.index, keys, "e", b"evicted")
+        return bool(keys)
+
     def on_tick(self) -> None:
-        """Enforce the limit even if no client writes."""
+        """Measure what grows even if no client writes; the chore does the rest."""
         if not self.limit_bytes:
             return
         if self._kernel.clock.now_ms >= self._next_check_ms:
             self._measure_clients()
         # An index also grows without any write, while it indexes the existing keys.
         self._kernel.keyspace.measure_metadata()
-        self.make_room(max(1, _TIME_LIMITS_PER_SECOND // self._kernel.config.hz))
 
 
 def _time_limit_ns(tenacity: int) -> int:

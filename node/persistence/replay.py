@@ -80,8 +80,9 @@ class Replay:
             self._run(command, args)
             if self._effects.observed:
                 self._deliver()
-        if self._compaction.is_due and self._queue is None:
-            self._compaction.run()
+        if self._queue is None and self._compaction.backlog():
+            # No chore gets a turn while a file is loaded.
+            self._compaction.step(lambda: False)
 
     def _find(self, name: bytes, args: list[bytes]) -> Command:
         """The command to run; raises ReplayError if it is unknown."""

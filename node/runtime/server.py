@@ -17,8 +17,6 @@ from ..cluster.cluster import Cluster
 from ..cluster.options import bus_port
 from ..config import Config
 from ..core import IS_COMPILED
-from ..dispatch.debug_switches import DebugSwitches
-from ..dispatch.kernel import Kernel
 from ..durable.storage import StillMemberError
 from ..errors import CommandError
 from ..extensions.running import THREAD_STATE
@@ -71,9 +69,6 @@ if TYPE_CHECKING:
     from .http.port import HttpPort
 
 _PORT_MAX: Final = 65_535
-
-#: How often objects are freed while there are any; this takes a tenth of the time.
-_FREED_EVERY_S: Final = 0.005
 
 _PLAIN_CORE: Final = (
     "This server runs the plain core, which needs 3 to 6 times as much CPU as the compiled one, "
@@ -290,7 +285,6 @@ class Server:
                 nursery.start_soon(self._tick_cluster)
                 nursery.start_soon(self._tick_shard)
             nursery.start_soon(self._tick)
-            nursery.start_soon(self._free_garbage)
             nursery.start_soon(self.full_sync.run)
             nursery.start_soon(self._replicate)
             await self._stop.wait()
@@ -411,17 +405,6 @@ class Server:
             machine.tick(lambda: True)  # The scheduler runs the chores.
             self.plane.flush_awake()
             collect_young_garbage()
-
-    async def _free_garbage(self) -> None:
-        """Free large objects, more often than the timer does."""
-        machine, garbage = self.machine, self.machine.parts[Kernel].garbage
-        while True:
-            is_wanted = garbage.is_busy and not (
-                machine.parts[DebugSwitches].cron_is_paused or machine.loading.is_active
-            )
-            await until_tick(_FREED_EVERY_S if is_wanted else TICK_MS / 1000)
-            if is_wanted:
-                garbage()
 
     async def _tick_cluster(self) -> None:
         """The timer of the gossip core."""

@@ -188,3 +188,15 @@ cdef class AccessStats(Table):
         if place.entry == NULL:
             return None
         return self.rank(order, place.entry), key_object(place.entry)
+
+    def evict(self, int64_t target_bytes, int most):
+        cdef MemoryBudget budget = self.budget
+        cdef Place place
+        keys, values = [], []
+        while len(keys) < most and budget.used_bytes > target_bytes:
+            place = self.choose_victim(budget.order, budget.only_volatile, budget.samples)
+            if place.entry == NULL:
+                break
+            keys.append(key_object(place.entry))
+            self.drop_into(&place, values)
+        return keys, values

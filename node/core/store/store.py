@@ -10,6 +10,7 @@ from ....slots.hashing import SLOT_COUNT, key_slot
 from ...errors import WRONG_TYPE
 from ..state import FREQUENCY, KEY_BYTES, LIFETIME_BYTES, ClockBase, EffectsBase, MemoryBudget
 from .eviction import AccessStats
+from .removed import Removed
 
 #: A stored value: bytes, bytearray, or one of the collection classes of `values/`.
 Value = Any
@@ -25,32 +26,6 @@ _SCAN_MASK: Final = (1 << 19) - 1
 _MEASURED_KEYS: Final = 32
 #: `victim` chooses several keys at once from a sample.
 _CHOSEN_AT_ONCE: Final = 16
-
-
-class Removed:
-    """Keys and values that were removed together, to be freed in small steps."""
-
-    def __init__(self, dicts: list[dict[bytes, Value]]) -> None:
-        self._dicts = [each for each in dicts if each]
-        self._count = sum(map(len, self._dicts))
-
-    def __len__(self) -> int:
-        return self._count
-
-    def free(self, count: int) -> list[Value]:
-        """Free up to `count` keys; returns their collections, which the caller frees."""
-        values: list[Value] = []
-        while count and self._dicts:
-            last = self._dicts[-1]
-            for _ in range(min(count, len(last))):
-                _, value = last.popitem()
-                count -= 1
-                self._count -= 1
-                if type(value) is not bytes:
-                    values.append(value)
-            if not last:
-                self._dicts.pop()
-        return values
 
 
 class Store(AccessStats):
@@ -262,6 +237,27 @@ class Store(AccessStats):
         self._sizes.pop(key, None)
         return True
 
+    def remove_many(self, keys: list[bytes]) -> list[Value]:
+        """`remove` each key; returns the values that may take long to free."""
+        values = [self.stored(key) for key in keys]
+        for key in keys:
+            self.remove(key)
+        return [value for value in values if value is not None and type(value) is not bytes]
+
+    def evict(self, target_bytes: int, most: int) -> tuple[list[bytes], list[Value]]:
+        """Remove at most `most` victims, until the budget's keys take at most `target_bytes`.
+
+        Returns their keys, and the values that may take long to free.
+        """
+        budget, keys, values = self.budget, list[bytes](), []
+        while len(keys) < most and budget.used_bytes > target_bytes:
+            found = self.victim(budget.order, budget.only_volatile, budget.samples)
+            if found is None:
+                break
+            keys.append(found[1])
+            values += self.remove_many([found[1]])
+        return keys, values
+
     def changed(self, key: bytes, kind: str, event: bytes, count: int = 1) -> None:
         """Report a change. Commands must call this for each key, after they have changed it.
 
@@ -302,7 +298,10 @@ class Store(AccessStats):
         return True
 
     def find_expired(self, slot: int, most: int) -> tuple[int, int, list[bytes]]:
-        """Check about `most` expiry times from `slot` on: (next slot, checked, expired keys)."""
+        """Check about `most` expiry times from `slot` on: (next slot, checked, expired keys).
+
+        It may stop early where few keys have one. Only this method knows what a position means.
+        """
         checked = 0
         expired: list[bytes] = []
         now_ms = self.clock.now_ms

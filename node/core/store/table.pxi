@@ -1,6 +1,11 @@
 """The tables of all slots: where keys are found, inserted and removed."""
 
 
+cdef enum:
+    # One search for expired keys reads at most this many words, which takes about 0.05 ms.
+    SEARCHED_WORDS = 65536
+
+
 cdef class Removed:
     """Keys and values that were removed together, to be freed in small steps."""
 
@@ -144,28 +149,42 @@ cdef class Table:
         return end_ms_of(entry) if entry != NULL and entry.shape & VOLATILE else None
 
     def find_expired(self, uint64_t position, uint32_t most):
-        """The position is a slot, and an index in its table above that."""
-        cdef uint32_t number = position % SLOT_COUNT, index = <uint32_t>(position // SLOT_COUNT)
-        cdef uint32_t checked = 0, passed = 0
-        cdef int64_t now_ms = self.clock.now_ms
+        """The position is a slot and a hash, as in SCAN, so removing keys doesn't disturb it."""
+        cdef Buffer found
+        cdef Entry *entry
+        cdef size_t count
+        memset(&found, 0, sizeof(Buffer))
+        try:
+            position = self._gather_volatile(position, most, &found)
+            count = found.size // sizeof(Entry *)
+            expired = []
+            for entry in (<Entry **>found.at)[:count]:
+                if end_ms_of(entry) < self.clock.now_ms:
+                    expired.append(key_object(entry))
+            return position, count, expired
+        finally:
+            free(found.at)
+
+    cdef int64_t _gather_volatile(self, uint64_t position, size_t most, Buffer *found) except -1:
+        """Add about `most` entries with an expiry time, each once; returns the next position."""
+        cdef uint32_t number = position % SLOT_COUNT, index
+        cdef uint64_t threshold = position // SLOT_COUNT, last = threshold, word, hash
+        cdef size_t count = 0, words = 0
         cdef Slot *slot
         cdef Entry *entry
-        expired = []
-        while passed < SLOT_COUNT:
+        for _ in range(SLOT_COUNT):
             slot = &self.slots[number]
-            while index < slot.room:
-                if slot.words[index] >> VOLATILE_SHIFT & 1:
-                    if checked == most:
-                        return <uint64_t>index * SLOT_COUNT + number, checked, expired
-                    checked += 1
-                    entry = entry_of(slot.words[index])
-                    if end_ms_of(entry) < now_ms:
-                        expired.append(key_object(entry))
-                index += 1
-            index = 0
-            number = (number + 1) % SLOT_COUNT
-            passed += 1
-        return number, checked, expired
+            for index in range(home_of(slot, threshold), slot.room):
+                word = slot.words[index]
+                hash, words = word >> HASH_SHIFT, words + 1
+                if (count >= most or words > SEARCHED_WORDS) and hash > last:
+                    return hash * SLOT_COUNT + number
+                if word >> VOLATILE_SHIFT & 1 and hash >= threshold:
+                    last, count, entry = hash, count + 1, entry_of(word)
+                    prefetch(entry)
+                    add(found, <char *>&entry, sizeof(entry))
+            number, threshold, last = (number + 1) % SLOT_COUNT, 0, 0
+        return number
 
     # --- inserting and removing -------------------------------------------------------------------
 
@@ -257,6 +276,22 @@ cdef class Table:
         self.drop(&place)
         return True
 
+    def remove_many(self, list keys not None):
+        cdef Place place
+        cdef bytes key
+        values = []
+        for key in keys:
+            place = self.find_object(key)
+            if place.entry != NULL:
+                self.drop_into(&place, values)
+        return values
+
+    cdef int drop_into(self, Place *place, list values) except -1:
+        """Like `drop`; if the value is an object, it goes to a list instead of being freed."""
+        if place.entry.shape & OBJECT:
+            values.append(<object>reference_of(place.entry).value)
+        return self.drop(place)
+
     # --- slots ------------------------------------------------------------------------------------
 
     def key_count(self):
@@ -321,13 +356,27 @@ cdef class Table:
     def take_slots(self, slots=None):
         cdef Removed removed = Removed(SLOT_COUNT if slots is None else len(slots))
         cdef uint32_t number
-        for number in range(SLOT_COUNT) if slots is None else slots:
+        if slots is None:
+            self._detach_all(removed)
+        for number in slots or ():
             number %= SLOT_COUNT
             if self.slots[number].room:
                 self._detach(number, &removed.slots[removed.slot_count])
                 removed.count += removed.slots[removed.slot_count].count
                 removed.slot_count += 1
         return removed
+
+    cdef void _detach_all(self, Removed removed) noexcept:
+        """Move all tables out of this store. Reading their entries would take too long."""
+        cdef uint32_t number
+        for number in range(SLOT_COUNT):
+            if self.slots[number].room:
+                removed.slots[removed.slot_count] = self.slots[number]
+                removed.slot_count += 1
+                memset(&self.slots[number], 0, sizeof(Slot))
+        removed.count, self.count, self.lifetime_count = self.count, 0, 0
+        memset(self.groups, 0, sizeof(self.groups))
+        self.count_bytes(-self.used_bytes)
 
     cdef void _detach(self, uint32_t number, Slot *target) noexcept:
         """Move the table of a slot out of this store."""

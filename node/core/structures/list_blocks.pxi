@@ -61,6 +61,13 @@ cdef class Blocks(Collection):
     def __len__(self):
         return self.size
 
+    def crumble(self, int64_t count):
+        """Free about this many elements of a value that is no longer used; returns how many."""
+        cdef int64_t before = self.size
+        while self.size and before - self.size < count:
+            self._free(self.tail - 1, self.tail)
+        return before - self.size
+
     cdef bint is_gone(self) noexcept:
         return not self.size
 

@@ -62,6 +62,25 @@ cdef class BlockList(Collection):
         self.blocks, self.block_count, self.block_room, self.free_number = &self.single, 1, 1, 0
         self.size = self.long_count = self.used_bytes = 0
 
+    def crumble(self, int64_t count):
+        """Free about this many members of a value that is no longer used; returns how many."""
+        cdef int64_t before = self.size
+        while self.block_count > 1 and before - self.size < count:
+            self.block_count -= 1
+            self._discard_block(self.block_count)
+        if self.block_count == 1:
+            self._free_all()
+        return before - self.size
+
+    cdef void _discard_block(self, uint32_t number) noexcept:
+        """Free a block, without mending the groups and the index."""
+        cdef RankedBlock *block = &self.blocks[number]
+        if block.room:
+            self.size -= count_in(block.at)
+            if self.long_count:
+                self._free_texts(block.at, 0, count_in(block.at))
+            free(block.at)
+
     cdef int _free_all(self) noexcept:
         cdef uint32_t number
         cdef int32_t group
@@ -69,10 +88,7 @@ cdef class BlockList(Collection):
             self._begin()
             return 0
         for number in range(self.block_count):
-            if self.blocks[number].room:
-                if self.long_count:
-                    self._free_texts(self.blocks[number].at, 0, count_in(self.blocks[number].at))
-                free(self.blocks[number].at)
+            self._discard_block(number)
         for group in range(self.group_count):
             free(self.groups[group])
         free(self.groups)

@@ -48,6 +48,16 @@ cdef class StreamValue(Collection):
     def __len__(self):
         return self.size
 
+    def crumble(self, int64_t count):
+        """Free about this many entries of a value that is no longer used; returns how many."""
+        cdef int64_t before = self.size
+        while self.nodes.count and before - self.size < count:
+            self.size -= block_at(&self.nodes, 0).count
+            remove_blocks(&self.nodes, 0, 1, &self.used_bytes)
+        if not self.nodes.count:
+            self.size = 0
+        return before - self.size
+
     cdef uint32_t kind(self) noexcept:
         return STREAM
 

@@ -330,9 +330,6 @@ class DataPlane(DataPlaneBase):
         records.output_bytes += loop.output_bytes
         records.cycles += loop.passes + 1
         loop.reads = loop.writes = loop.input_bytes = loop.output_bytes = loop.passes = 0
-        compaction = self.machine.keyspace.compaction
-        if compaction.is_due:
-            compaction.run()
 
     def _finish(self) -> None:
         """Continue where the core has stopped.

@@ -15,7 +15,7 @@ from ....slots.randomness import Generator
 from ...client.channel import encode
 from ...config import Config
 from ...data.clock import Clock
-from ...dispatch.kernel import Kernel, Log
+from ...dispatch.kernel import Log
 from ...dispatch.registry import Command
 from ...features.blocking import parse_timeout_ms
 from ...machine import Machine
@@ -70,9 +70,7 @@ class ScratchServer:
     def clear(self, protocol: int) -> None:
         """Forget all values, and reply in this protocol from now on."""
         self.run([b"FLUSHALL", b"SYNC"])
-        garbage = self._machine.parts[Kernel].garbage
-        while garbage.is_busy:
-            garbage()
+        self._machine.chores.run_until(lambda: False)
         self._session.use_protocol(protocol)
 
 

@@ -118,10 +118,12 @@ def test_long_rounds_of_dead_and_evicted_keys_are_spikes() -> None:
     node.call("SET", "dies", 1, "PX", 10)
     node.call("SET", "goes", 1, "EX", 1000)
     node.advance(20)
-    node.machine.parts[Kernel].timer = count(step=15_000_000).__next__
     node.tick()
     assert node.call("LATENCY", "LATEST") == []
-    node.machine.parts[Kernel].timer = count(step=25_000_000).__next__
+    node.call("SET", "dies", 1, "PX", 10)
+    node.advance(20)
+    kernel = node.machine.parts[Kernel]
+    kernel.timer = kernel.chores.timer = count(step=25_000_000).__next__
     node.tick()
     node.call("CONFIG", "SET", "maxmemory", 1)
     node.tick()

@@ -40,13 +40,20 @@ class Time:
         return longest_ns
 
 
-@pytest.mark.parametrize("pass_ns", [50_000, 900_000])
+@pytest.mark.parametrize("pass_ns", [50_000, 600_000])
 @pytest.mark.parametrize(("backlog", "share"), [(0, 0.05), (HIGH // 2, 0.325), (9 * HIGH, 0.6)])
 def test_the_share_grows_with_the_backlog(pass_ns: int, backlog: int, share: float) -> None:
     time = Time()
     chore = time.add("one", backlog)
-    assert time.serve_for_a_second(pass_ns) <= 3 * STEP_NS
+    assert time.serve_for_a_second(pass_ns) <= 2 * STEP_NS
     assert chore.spent_ns / SECOND_NS == pytest.approx(share, rel=0.05)
+
+
+def test_long_passes_do_not_starve_a_chore_that_is_far_behind() -> None:
+    time = Time()
+    chore = time.add("one", HIGH)
+    assert time.serve_for_a_second(10_000_000) <= 10_000_000
+    assert chore.spent_ns >= 0.49 * time.now_ns
 
 
 def test_a_guaranteed_share_holds_beside_chores_that_are_far_behind() -> None:

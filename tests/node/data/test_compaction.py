@@ -24,8 +24,8 @@ def pack_all(node: MemoryNode) -> None:
     """Pack as if more collections than may stay open were in use."""
     compaction = node.machine.keyspace.compaction
     compaction._noted.extend([(node.session.db, b"none")] * MANY)
-    assert compaction.is_due
-    compaction.run()
+    assert compaction.backlog()
+    compaction.step(lambda: False)
 
 
 @pytest.mark.parametrize("words", MAKERS)

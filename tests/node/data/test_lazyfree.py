@@ -1,26 +1,16 @@
-"""Freeing in pieces: bounded on every tick, complete in the end, never under a reader's feet."""
+"""Freeing in pieces: bounded in each step, complete in the end, never under a reader's feet."""
 
 from collections import deque
 from weakref import ref
 
 import pytest
 
-from clustrio.node.core import HashValue, ListValue, SetValue, ZSetValue
+from clustrio.node.core import IS_COMPILED, HashValue, ListValue, SetValue, ZSetValue
+from clustrio.node.data.chores import Chores
 from clustrio.node.data.lazyfree import LARGE_ELEMENTS, LazyFree
 from clustrio.node.dispatch.kernel import Kernel
 
-from ..harness import MemoryNode
-
-
-class SlowTimer:
-    """A millisecond passes with every look."""
-
-    def __init__(self) -> None:
-        self.looks = 0
-
-    def __call__(self) -> int:
-        self.looks += 1
-        return self.looks * 1_000_000
+from ..harness import MemoryNode, unobserved_node
 
 
 class Watched:
@@ -43,7 +33,7 @@ def free_all(garbage: LazyFree) -> int:
     for ticks in range(100_000):
         if not garbage.is_busy:
             return ticks
-        garbage()
+        garbage.step(lambda: True)
     raise AssertionError("there is no end to it")
 
 
@@ -54,7 +44,7 @@ def test_whatever_is_inside_is_freed(container: type) -> None:
     inner = ref(objects[0].inside)
     value = {watched: watched for watched in objects} if container is dict else container(objects)
     del objects
-    garbage = LazyFree(SlowTimer())
+    garbage = LazyFree(Chores(int))
     garbage._garbage.append(value)
     del value
     assert free_all(garbage) > 1
@@ -63,24 +53,27 @@ def test_whatever_is_inside_is_freed(container: type) -> None:
     assert garbage.pending == 0
 
 
-def test_a_piece_is_bounded_however_much_waits() -> None:
-    for waiting in (0, 10**7):
-        timer = SlowTimer()
-        garbage = LazyFree(timer)
-        garbage.take_value(large_hash())
-        garbage.pending += waiting
-        before = garbage.pending
-        garbage()
-        assert garbage.is_busy
-        # When it begins, and when the time is up.
-        assert timer.looks == 2
-        assert garbage.pending < before
+@pytest.mark.parametrize("command", ["RPUSH", "SADD", "HSET", "ZADD", "XADD"])
+@pytest.mark.parametrize("width", [8, 300])
+def test_a_step_frees_only_a_part_of_a_collection(command: str, width: int) -> None:
+    node = unobserved_node()
+    members = [b"%0*d" % (width, number) for number in range(LARGE_ELEMENTS)]
+    if command == "XADD":
+        node.receive(*[("XADD", "k", "*", "field", each) for each in members])
+    elif command in ("HSET", "ZADD"):
+        node.call(command, "k", *[word for each in members for word in (each, each)])
+    else:
+        node.call(command, "k", *members)
+    garbage = LazyFree(Chores(int))
+    garbage.free_many(node.session.db.remove_many([b"k"]))
+    assert garbage.pending == LARGE_ELEMENTS
+    assert free_all(garbage) >= (4 if IS_COMPILED else 1)
 
 
 def test_what_a_client_reads_stays_whole() -> None:
     value = large_hash()
     read_value = value
-    garbage = LazyFree(SlowTimer())
+    garbage = LazyFree(Chores(int))
     garbage.take_value(value)
     del value
     free_all(garbage)
@@ -90,7 +83,7 @@ def test_what_a_client_reads_stays_whole() -> None:
 
 def test_settings_that_values_share_stay_whole() -> None:
     limits = HashValue().limits
-    garbage = LazyFree(SlowTimer())
+    garbage = LazyFree(Chores(int))
     garbage.take_value(large_hash())
     free_all(garbage)
     assert HashValue().limits is limits
@@ -100,7 +93,7 @@ def test_settings_that_values_share_stay_whole() -> None:
 def test_every_kind_of_value_can_be_taken_apart() -> None:
     members = [b"%d" % number for number in range(LARGE_ELEMENTS)]
     scored = ZSetValue(dict(zip(members, map(float, range(5000)), strict=False)))
-    garbage = LazyFree(SlowTimer())
+    garbage = LazyFree(Chores(int))
     garbage.take_value(scored)
     garbage.take_value(ListValue(members))
     garbage.take_value(SetValue.from_members(members))

@@ -1,0 +1,29 @@
+"""Keys that have left their database, in plain Python; the twin is in `table.pxi`."""
+
+from typing import Any
+
+
+class Removed:
+    """Keys and values that were removed together, to be freed in small steps."""
+
+    def __init__(self, dicts: list[dict[bytes, Any]]) -> None:
+        self._dicts = [each for each in dicts if each]
+        self._count = sum(map(len, self._dicts))
+
+    def __len__(self) -> int:
+        return self._count
+
+    def free(self, count: int) -> list[Any]:
+        """Free up to `count` keys; returns their collections, which the caller frees."""
+        values: list[Any] = []
+        while count and self._dicts:
+            last = self._dicts[-1]
+            for _ in range(min(count, len(last))):
+                _, value = last.popitem()
+                count -= 1
+                self._count -= 1
+                if type(value) is not bytes:
+                    values.append(value)
+            if not last:
+                self._dicts.pop()
+        return values
