@@ -51,6 +51,7 @@ from .features.monitors import Monitors
 from .features.notifications import Notifications
 from .features.output_limits import OutputLimits
 from .features.pubsub import PubSub
+from .features.resident_memory import AutoLimit, ResidentMemory
 from .features.tracking import Tracking
 from .features.watching import WatchedKeys
 from .migration.coordinator import SlotMigration
@@ -95,6 +96,7 @@ class Machine:
         self.timer, self.clock, self.keyspace = timer, clock, self._kernel.keyspace
         self.process = add(process or NoProcess(), Process)
         add(self._kernel.records)
+        auto_limit = add(make(AutoLimit))
         self.chores = add(self._kernel.chores)
         self._switches = add(DebugSwitches())
         self._field_expiry = FieldExpiryCycle(self.keyspace, self.chores, self._may_expire)
@@ -117,7 +119,7 @@ class Machine:
         #: Removes a client.
         self.disconnect = self.clients.disconnect
         #: The tasks of each tick, in order.
-        self.ticks: list[Callable[[], None]] = [holds.on_tick]
+        self.ticks: list[Callable[[], None]] = [holds.on_tick, auto_limit.on_tick]
         #: The cluster state; None if the cluster mode is off.
         self.cluster: Cluster | None = None
         self._add_features()
@@ -132,6 +134,7 @@ class Machine:
         add(make(PubSub))
         add(make(Notifications))
         memory = add(make(Eviction))
+        add(make(ResidentMemory))
         self.ticks += [
             memory.on_tick,
             add(make(HotKeyTracking)).on_tick,

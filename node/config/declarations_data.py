@@ -9,6 +9,7 @@ from .kinds import (
     INT_MIN,
     LONG_MAX,
     ULONG_MAX,
+    MemoryOrAutoKind,
     MemoryOrPercent,
     MemoryOrPercentKind,
     boolean,
@@ -36,7 +37,13 @@ class MemoryDirectives(Declarations):
 
     section = "Memory"
 
-    maxmemory = memory(0, "Memory limit for the data; 0 means no limit.", maximum=ULONG_MAX)
+    maxmemory = Directive(
+        MemoryOrAutoKind(0, ULONG_MAX),
+        0,
+        "Memory limit, in addition to the empty node; 0 means no limit. With auto, it follows the "
+        "limit of the container or service, and is 75% of the machine if there is none.",
+        Trait.VOLATILE,
+    )
     maxmemory_policy = enum(
         "noeviction",
         (

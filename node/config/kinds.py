@@ -146,6 +146,27 @@ class MemoryKind(IntegerKind):
         return f"size, {memory_text(self.minimum)} or more" if self.minimum > 1 else "size"
 
 
+class AutoSize(int):
+    """A size that the node has chosen, because the directive says `auto`."""
+
+    __slots__ = ()
+
+
+class MemoryOrAutoKind(MemoryKind):
+    """A size or `auto`. CONFIG GET shows a number in both cases, because tools expect one."""
+
+    def parse(self, words: Sequence[str], current: int) -> int:
+        """Read a size or `auto`, whose value a hook has to put in."""
+        return AutoSize(current) if words[0].lower() == "auto" else super().parse(words, current)
+
+    def file_text(self, value: int) -> str:
+        """`auto` stays in the file."""
+        return "auto" if isinstance(value, AutoSize) else super().file_text(value)
+
+    def _range(self) -> str:
+        return "size, or auto"
+
+
 class OctalKind(IntegerKind):
     """File permissions."""
 

@@ -72,6 +72,9 @@ class Process(Protocol):
     def resident_bytes(self) -> int:
         """The current memory of the process."""
 
+    def group_limit_bytes(self) -> int:
+        """The tightest memory limit of its control groups, or 0; raises OSError."""
+
     def cpu_times(self) -> CpuTimes:
         """The CPU time used so far."""
 
@@ -106,6 +109,10 @@ class NoProcess:
 
     def resident_bytes(self) -> int:
         """Unknown."""
+        return 0
+
+    def group_limit_bytes(self) -> int:
+        """There is none."""
         return 0
 
     def cpu_times(self) -> CpuTimes:

@@ -41,6 +41,8 @@ class Eviction:
         self._clients = clients
         self._gate = gate
         self.limit_bytes = 0
+        #: What the data gives up for memory that nobody counts; see `resident_memory.py`.
+        self.unaccounted_bytes = 0
         self.policy = Policy.NOEVICTION
         self._clients_bytes = 0
         self._next_check_ms = 0
@@ -59,7 +61,18 @@ class Eviction:
         self._kernel.keyspace.measure(bool(limit_bytes))
         self._gate.set_check(Step.MEMORY, self._before_command if limit_bytes else None)
         self._kernel.keyspace.measure_metadata()
+        self.unaccounted_bytes = 0
         self._measure_clients()
+
+    @property
+    def overhead_bytes(self) -> int:
+        """What is counted for the limit besides the data."""
+        return self._clients_bytes
+
+    def set_unaccounted(self, size_bytes: int) -> None:
+        """Leave this much less room for the data."""
+        self._kernel.keyspace.budget.limit_bytes += self.unaccounted_bytes - size_bytes
+        self.unaccounted_bytes = size_bytes
 
     def _measure_clients(self) -> None:
         self._clients_bytes = clients_bytes(self._clients)
@@ -68,6 +81,7 @@ class Eviction:
         budget.is_limited = bool(self.limit_bytes)
         budget.limit_bytes = self.limit_bytes - self._clients_bytes + self._overdraft_bytes
         self._next_check_ms = next_check_ms(self._kernel, self._clients)
+        budget.limit_bytes -= self.unaccounted_bytes
 
     def set_policy(self, policy: Policy) -> None:
         """Apply a new `maxmemory-policy`, and record the accesses that it needs."""
@@ -84,6 +98,11 @@ class Eviction:
     def _before_command(self, session: Session, command: Command, args: list[bytes]) -> None:
         if self.make_room():
             return
+        if self.unaccounted_bytes:
+            # Keys are evicted for memory that nobody counts, but no write is refused for it.
+            self.set_unaccounted(0)
+            if self.make_room():
+                return
         is_control = Trait.IMMEDIATE in command.traits and command.keys_of is None
         if session.queue is None or is_control:
             takes_memory = Flag.DENYOOM in flags_of(session, command)

@@ -27,6 +27,7 @@ _GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "maxmemory": ("memory_max_bytes", "Limit on memory, 0 for none"),
     "total_system_memory": ("total_system_memory_bytes", "Physical memory of the machine"),
     "mem_fragmentation_ratio": ("mem_fragmentation_ratio", "Physical memory over memory in use"),
+    "mem_unaccounted": ("mem_unaccounted_bytes", "Uncounted memory that the data makes room for"),
     "mem_clients_normal": ("mem_clients_normal", "Memory in use for client buffers"),
     "loading": ("loading_dump_file", "Whether the node is loading its data"),
     "rdb_changes_since_last_save": ("rdb_changes_since_last_save", "Changes since the last save"),

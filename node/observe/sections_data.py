@@ -9,6 +9,7 @@ from typing import Final
 from attrs import frozen
 
 from ..cluster.cluster import Cluster
+from ..config.kinds import AutoSize
 from ..core import LIFETIME_BYTES
 from ..data.database import Database
 from ..data.field_expiry import count_volatile_hashes
@@ -17,6 +18,7 @@ from ..dispatch.clients import Clients
 from ..dispatch.kernel import Kernel
 from ..dispatch.parts import Parts
 from ..dispatch.process import Process
+from ..features.eviction import Eviction
 from ..persistence.status import Persistence
 from ..replication.state import Replication
 from ..scripting.functions import Functions
@@ -126,6 +128,7 @@ def memory(
     persistence: Persistence,
     replication: Replication,
     traffic: Traffic,
+    eviction: Eviction,
 ) -> Sequence[Field]:
     """The memory usage by purpose; features that don't exist use none."""
     report = memory_report(kernel, clients, process, persistence, replication, traffic)
@@ -158,6 +161,7 @@ def memory(
         ("maxmemory", config.maxmemory),
         ("maxmemory_human", _human(config.maxmemory)),
         ("maxmemory_policy", config.maxmemory_policy),
+        ("maxmemory_auto", int(isinstance(config.maxmemory, AutoSize))),
         ("allocator_frag_ratio", f"{report.fragmentation_ratio:.2f}"),
         ("allocator_frag_bytes", surplus),
         ("allocator_rss_ratio", "1.00"),
@@ -167,6 +171,7 @@ def memory(
         ("mem_fragmentation_ratio", f"{report.fragmentation_ratio:.2f}"),
         ("mem_fragmentation_bytes", surplus),
         ("mem_not_counted_for_evict", use.uncounted),
+        ("mem_unaccounted", eviction.unaccounted_bytes),
         ("mem_replication_backlog", use.backlog),
         ("mem_total_replication_buffers", use.backlog + use.replicas),
         ("mem_replica_full_sync_buffer", 0),

@@ -58,6 +58,7 @@ from .system.clock import SystemClock, set_clock
 from .system.disk import Disk
 from .system.garbage import collect_young_garbage
 from .system.log import RedisLog
+from .system.memory import MemoryWatch
 from .system.nodes_file import NodesFile, NodesFileError
 from .system.position_file import PositionFile
 from .system.process import handling_interrupts
@@ -134,6 +135,9 @@ class Server:
             self.plane, log, self.persistence, self.tls.maybe_replication_contexts
         )
         self.machine.replication.connect(self.replica_link, self.full_sync)
+        # In a shared process, the memory of others would be taken for that of this node.
+        is_watched = not shares_process and MemoryWatch.is_possible()
+        self._memory_watch = MemoryWatch(self.machine) if is_watched else None
 
     def request_stop(self, exit_code: int = 0) -> None:
         """Start an orderly shutdown, and stop accepting clients."""
@@ -284,6 +288,8 @@ class Server:
                 nursery.start_soon(self.bus.run, self._bus_listeners)
                 nursery.start_soon(self._tick_cluster)
                 nursery.start_soon(self._tick_shard)
+            if self._memory_watch is not None:
+                nursery.start_soon(self._memory_watch.run, partial(until_tick, TICK_MS / 1000))
             nursery.start_soon(self._tick)
             nursery.start_soon(self.full_sync.run)
             nursery.start_soon(self._replicate)

@@ -66,6 +66,7 @@ class MemoryProcess:
         nothing = NoProcess()
         self.config_file: ConfigFile | None = None
         self.resident_bytes: Callable[[], int] = nothing.resident_bytes
+        self.group_limit_bytes: Callable[[], int] = nothing.group_limit_bytes
         self.cpu_times: Callable[[], CpuTimes] = nothing.cpu_times
         self.serve_others: Callable[[Session], None] = nothing.serve_others
         self.sleep: Callable[[float], None] = nothing.sleep

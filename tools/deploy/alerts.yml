@@ -26,13 +26,26 @@ groups:
           summary: "Only {{ $value | humanizePercentage }} of lookups find their key"
           description: Keys may expire or be evicted too early.
       - alert: ClustrioMemoryHigh
-        expr: redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9
+        # A cache that evicts keys is meant to be full, and needs no reserve.
+        expr: >-
+          redis_memory_used_bytes / (redis_memory_max_bytes > 0) > 0.9
+          unless increase(redis_evicted_keys_total[1h]) > 0
         for: 1m
         labels:
           severity: warning
         annotations:
           summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of maxmemory"
           description: Soon the node evicts keys or refuses writes, depending on maxmemory-policy.
+      - alert: ClustrioMemoryUnaccounted
+        expr: redis_mem_unaccounted_bytes / (redis_memory_max_bytes > 0) > 0.25
+        for: 10m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} loses {{ $value | humanizePercentage }} of maxmemory"
+          description: >-
+            Keys are evicted for memory that is not data. Beyond a third, the node outgrows its
+            limit. Check repl-backlog-size, slow replicas, scripts and extensions.
       - alert: ClustrioReplicaLag
         expr: redis_connected_slave_lag_seconds > 1
         for: 30s

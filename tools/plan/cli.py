@@ -44,8 +44,8 @@ def make_parser() -> argparse.ArgumentParser:
     add("--copies", type=int, default=1, metavar="N", help="replicas of each primary; default: 1")
     add("--memory", type=_type(read_bytes), default="64GB", metavar="SIZE", help="of a machine")
     add(
-        "--use", type=_type(read_share), default="75%", metavar="SHARE",
-        help="of that memory; the rest is for snapshots, buffers and growth; default: 75%%",
+        "--use", type=_type(read_share), default="90%", metavar="SHARE",
+        help="of that memory; the rest is for the system, as with maxmemory auto; default: 90%%",
     )  # fmt: skip
     add("--network", type=_type(read_bandwidth), default="10Gbit", metavar="SPEED")
     add(

@@ -63,7 +63,7 @@ class NodeMachine:
     """The machine for each node."""
 
     memory_bytes: int
-    #: The rest is for snapshots, client buffers and growth.
+    #: The rest is for the system. Snapshots and new replicas need no reserve.
     used_share: float
     network_bytes_per_s: float
 

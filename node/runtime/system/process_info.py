@@ -12,6 +12,7 @@ from ...dispatch.process import ConfigFile, CpuTimes
 from ...dispatch.session import Session
 from ...errors import CommandError
 from .crashes import crash
+from .memory import group_limit_bytes
 
 _STATM: Final = "/proc/self/statm"
 _BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
@@ -86,6 +87,10 @@ class SystemProcess:
         except OSError:
             highest = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
             return highest if sys.platform == "darwin" else highest * 1024
+
+    def group_limit_bytes(self) -> int:
+        """The tightest memory limit of its control groups, or 0; raises OSError."""
+        return group_limit_bytes()
 
     def cpu_times(self) -> CpuTimes:
         """The CPU time used so far."""

@@ -18,6 +18,14 @@ tests:
         values: 100x80
       - series: redis_memory_max_bytes{job="c", instance="a"}
         values: 0x80
+      - series: redis_memory_used_bytes{job="c", instance="full"}
+        values: 100x80
+      - series: redis_memory_max_bytes{job="c", instance="full"}
+        values: 100x80
+      - series: redis_evicted_keys_total{job="c", instance="full"}
+        values: 0+1x80
+      - series: redis_mem_unaccounted_bytes{job="c", instance="full"}
+        values: 10x80
       - series: redis_connected_slave_lag_seconds{job="c", instance="a"}
         values: 1x80
       - series: redis_durable_members{job="c", instance="a"}
@@ -30,6 +38,7 @@ tests:
       - {eval_time: 20m, alertname: ClustrioPrimaryLost}
       - {eval_time: 20m, alertname: ClustrioHitRateLow}
       - {eval_time: 20m, alertname: ClustrioMemoryHigh}
+      - {eval_time: 20m, alertname: ClustrioMemoryUnaccounted}
       - {eval_time: 20m, alertname: ClustrioReplicaLag}
       - {eval_time: 20m, alertname: ClustrioDurableShardAtRisk}
   - name: everything goes wrong
@@ -47,6 +56,8 @@ tests:
         values: 95x80
       - series: redis_memory_max_bytes{job="c", instance="a"}
         values: 100x80
+      - series: redis_mem_unaccounted_bytes{job="c", instance="a"}
+        values: 30x80
       - series: redis_connected_slave_lag_seconds{job="c", instance="a", slave_ip="b", slave_port="1"}
         values: 2x80
       - series: redis_durable_members{job="c", instance="a"}
@@ -80,6 +91,15 @@ tests:
             exp_annotations:
               summary: a uses 95% of maxmemory
               description: Soon the node evicts keys or refuses writes, depending on maxmemory-policy.
+      - eval_time: 11m
+        alertname: ClustrioMemoryUnaccounted
+        exp_alerts:
+          - exp_labels: {severity: warning, job: c, instance: a}
+            exp_annotations:
+              summary: a loses 30% of maxmemory
+              description: >-
+                Keys are evicted for memory that is not data. Beyond a third, the node outgrows its
+                limit. Check repl-backlog-size, slow replicas, scripts and extensions.
       - eval_time: 1m
         alertname: ClustrioReplicaLag
         exp_alerts:

@@ -1,0 +1,121 @@
+"""The memory of the process as the system sees it; `features/resident_memory.py` acts on it."""
+
+import ctypes
+import os
+import sys
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from pathlib import Path, PurePosixPath
+from time import monotonic, thread_time
+from typing import Final
+
+import trio
+
+from ...features.resident_memory import ResidentMemory
+from ...machine import Machine
+
+_STATM: Final = "/proc/self/statm"
+#: A full cache can replace tens of MB in the time of a tick, so it is watched more closely.
+_BUSY_PAUSE_S: Final = 0.02
+#: The allocator is locked while it trims, so it then rests this many times as long.
+_TRIM_REST: Final = 10
+
+
+def group_limit_bytes(root: Path = Path("/")) -> int:
+    """The tightest limit of the control groups of this process, or 0; raises OSError."""
+    limits: list[int] = []
+    for line in _read(root / "proc/self/cgroup").splitlines():
+        _, controllers, path = line.split(":", 2)
+        if not controllers:
+            mount, names = "sys/fs/cgroup", ["memory.max", "memory.high"]
+        elif "memory" in controllers.split(","):
+            mount, names = "sys/fs/cgroup/memory", ["memory.limit_in_bytes", "memory.stat"]
+        else:
+            continue
+        # A container may see only its own group, at the top, although the path is that of the host.
+        group = PurePosixPath(path.lstrip("/"))
+        for folder in (group, *group.parents):
+            for name in names:
+                limits += _limits_in(_read(root / mount / folder / name))
+    return min(limits, default=0)
+
+
+def _limits_in(text: str) -> list[int]:
+    """A single number, or the line of version 1 that includes the groups which are hidden."""
+    lines = [line.removeprefix("hierarchical_memory_limit ") for line in text.splitlines()]
+    return [int(line) for line in lines if line.isdecimal()]
+
+
+def _read(path: Path) -> str:
+    # Other failures, such as a lack of descriptors, must not be taken for a lack of limits.
+    with suppress(FileNotFoundError, PermissionError):
+        return path.read_text(errors="surrogateescape")
+    return ""
+
+
+def _find_trim() -> Callable[[], object]:
+    """Only glibc keeps free memory until it is asked."""
+    trim = getattr(ctypes.CDLL(None), "malloc_trim", None)
+    return tuple if trim is None else lambda: trim(ctypes.c_size_t(0))
+
+
+class MemoryWatch:
+    """Measures the process for `ResidentMemory`, and returns free memory. Only on Linux."""
+
+    def __init__(self, machine: Machine) -> None:
+        self._budget = machine.keyspace.budget
+        self._resident = machine.parts[ResidentMemory]
+        self._trim = _find_trim()
+        self._page_bytes = os.sysconf("SC_PAGE_SIZE")
+        with open(_STATM, "rb") as statm:
+            self._empty_bytes = self._own_bytes(statm.fileno())
+
+    @staticmethod
+    def is_possible() -> bool:
+        return sys.platform == "linux" and os.path.exists(_STATM)
+
+    def _own_bytes(self, statm: int) -> int:
+        """The resident memory without that of files, which the system can take back."""
+        _, resident, shared, *_ = os.pread(statm, 100, 0).split()
+        return (int(resident) - int(shared)) * self._page_bytes
+
+    async def run(self, until_tick: Callable[[], Awaitable[None]]) -> None:
+        """Watch until cancelled."""
+        # It stays open, because a node that is short of descriptors must still be watched.
+        statm = os.open(_STATM, os.O_RDONLY)
+        try:
+            await self._watch(lambda: self._own_bytes(statm) - self._empty_bytes, until_tick)
+        finally:
+            os.close(statm)
+
+    async def _watch(
+        self, grown_bytes: Callable[[], int], until_tick: Callable[[], Awaitable[None]]
+    ) -> None:
+        evicted_count, may_trim_s = 0, 0.0
+        while True:
+            is_evicting = evicted_count != self._budget.evicted_count
+            evicted_count = self._budget.evicted_count
+            if is_evicting:
+                await trio.sleep(_BUSY_PAUSE_S)
+            else:
+                await until_tick()
+            if self._resident.should_trim(grown_bytes()) and monotonic() >= may_trim_s:
+                took_s = await self._run_trim()
+                may_trim_s = monotonic() + _TRIM_REST * took_s
+                self._resident.note_trimmed(grown_bytes())
+            self._resident.adjust_budget(grown_bytes(), int(monotonic() * 1000))
+
+    async def _run_trim(self) -> float:
+        """Clients are served meanwhile, unless they need the heap of C."""
+        try:
+            return await trio.to_thread.run_sync(_timed, self._trim)
+        except RuntimeError:
+            # The system grants no more threads, perhaps for lack of memory.
+            return _timed(self._trim)
+
+
+def _timed(function: Callable[[], object]) -> float:
+    """The CPU time of a call, which doesn't include the wait for the interpreter."""
+    started_s = thread_time()
+    function()
+    return thread_time() - started_s

@@ -1,0 +1,128 @@
+"""`maxmemory auto`, and what a node does when its process is larger than it has counted."""
+
+import errno
+
+import pytest
+
+from clustrio.node.features.eviction import Eviction
+from clustrio.node.features.resident_memory import ResidentMemory, auto_limit
+
+from ..harness import MemoryNode
+
+MB = 1 << 20
+_VALUE = b"v" * (MB // 4)
+
+
+@pytest.mark.parametrize(
+    ("group_mb", "limit_mb"), [(512, 403), (7064, 6300), (64, 8), (0, 6000), (1 << 43, 6000)]
+)
+def test_auto_is_most_of_the_group_or_a_share_of_the_machine(group_mb: int, limit_mb: int) -> None:
+    assert auto_limit(group_mb * MB, 8000 * MB) // MB == limit_mb
+
+
+def _in_group(node: MemoryNode, size_mb: int) -> MemoryNode:
+    node.process.total_memory_bytes = 8000 * MB
+    node.process.group_limit_bytes = lambda: size_mb * MB
+    return node
+
+
+def _limit_mb(node: MemoryNode) -> int:
+    shown = int(node.call("CONFIG", "GET", "maxmemory")[1])
+    assert shown == node.machine.parts[Eviction].limit_bytes
+    assert b"\r\nmaxmemory:%d\r\n" % shown in node.call("INFO", "memory")
+    return shown // MB
+
+
+def _wait(node: MemoryNode, milliseconds: int) -> None:
+    node.advance(milliseconds)
+    node.clock.monotonic_ms += milliseconds
+    node.tick()
+
+
+def test_auto_follows_the_group_until_a_number_is_set() -> None:
+    node = _in_group(MemoryNode(), 1064)
+    node.call("CONFIG", "SET", "maxmemory", "AUTO")
+    node.tick()
+    assert _limit_mb(node) == 900
+    assert b"maxmemory_auto:1" in node.call("INFO", "memory")
+    assert "\nmaxmemory auto\n" in node.machine.config.rewrite("")
+    _wait(_in_group(node, 564), 9000)
+    assert _limit_mb(node) == 900
+    _wait(node, 1000)
+    assert _limit_mb(node) == 450
+
+    node.call("CONFIG", "SET", "maxmemory", "450mb")
+    _wait(_in_group(node, 2064), 10_000)
+    assert _limit_mb(node) == 450
+    assert node.machine.config.rewrite("maxmemory auto\n").startswith("maxmemory 450mb\n")
+
+
+def test_auto_keeps_its_value_if_the_group_cannot_be_read() -> None:
+    def fail() -> int:
+        raise OSError(errno.EMFILE, "Too many open files")
+
+    node = _in_group(MemoryNode(maxmemory="auto"), 1064)
+    node.tick()
+    node.process.group_limit_bytes = fail
+    _wait(node, 10_000)
+    assert "stays at 900 MB" in node.log.lines[-1]
+    assert "Too many open files" in str(node.call("CONFIG", "SET", "maxmemory", "auto"))
+    assert _limit_mb(node) == 900
+
+
+def _full(limit_mb: int = 36, policy: str = "allkeys-lru") -> MemoryNode:
+    node = MemoryNode(maxmemory=limit_mb * MB, maxmemory_policy=policy)
+    node.observe(False)
+    for number in range(4 * (limit_mb - 1)):
+        assert node.call("SET", number, _VALUE) == "OK"
+    return node
+
+
+def _run(node: MemoryNode, hidden_mb: int, milliseconds: int) -> int:
+    """Run with memory that nobody counts; returns the MB of data that are left."""
+    budget = node.machine.keyspace.budget
+    for _ in range(milliseconds // 100):
+        resident_bytes = budget.used_bytes + hidden_mb * MB
+        node.machine.parts[ResidentMemory].adjust_budget(resident_bytes, node.clock.now_ms)
+        _wait(node, 100)
+    return round(budget.used_bytes / MB)
+
+
+def test_the_data_makes_room_for_memory_that_stays_uncounted() -> None:
+    node = _full()
+    assert _run(node, 3, 2000) == 35
+    assert _run(node, 12, 900) == 35
+    assert _run(node, 12, 1000) == 36 + 4 - 12
+    assert b"mem_unaccounted:0\r\n" not in node.call("INFO", "memory")
+    _run(node, 0, 100)
+    assert b"mem_unaccounted:0\r\n" in node.call("INFO", "memory")
+
+
+def test_a_leak_takes_at_most_a_third() -> None:
+    assert _run(_full(), 1000, 5000) == 24
+
+
+@pytest.mark.parametrize(("limit_mb", "policy"), [(36, "noeviction"), (16, "allkeys-lru")])
+def test_some_nodes_are_left_alone(limit_mb: int, policy: str) -> None:
+    node = _full(limit_mb, policy)
+    assert _run(node, 1000, 2000) == limit_mb - 1
+    assert b"mem_unaccounted:0\r\n" in node.call("INFO", "memory")
+
+
+def test_no_write_is_refused_for_uncounted_memory() -> None:
+    node = _full(36, "volatile-lru")
+    # Their share of the keys suggests that they have half of the memory.
+    for number in range(140):
+        node.call("SET", f"tiny{number}", "", "EX", 1000)
+    node.machine.parts[ResidentMemory].adjust_budget(1000 * MB, node.clock.now_ms)
+    assert node.machine.parts[Eviction].unaccounted_bytes > 4 * MB
+    assert [node.call("SET", "a", "b") for _ in range(200)] == ["OK"] * 200
+
+
+def test_free_memory_is_returned_when_the_uncounted_part_has_grown() -> None:
+    resident = MemoryNode().machine.parts[ResidentMemory]
+    assert not resident.should_trim(3 * MB)
+    assert resident.should_trim(50 * MB)
+    resident.note_trimmed(40 * MB)
+    assert not any(resident.should_trim(size_mb * MB) for size_mb in (43, 20))
+    assert resident.should_trim(30 * MB)
