@@ -19,7 +19,7 @@ committed only if no other node was elected. Servers use `node/core/loop/held_re
 
 from ...slots.randomness import Generator
 from ..messages import NodeId
-from . import changes, conflicts, following, handover, leading, messages, voting, witness
+from . import changes, conflicts, following, handover, leading, messages, stopping, voting, witness
 from .records import ConfigEntry, History
 from .state import HardState, Role, State
 from .turn import Imports, MemberTurn, Outputs
@@ -90,6 +90,7 @@ class Member:
             leading.on_tick(turn)
         else:
             voting.on_tick(turn)
+            following.announce_stop(turn)
         if state.role is Role.PRIMARY:
             witness.on_tick(turn)
             handover.on_tick(turn)
@@ -215,6 +216,22 @@ class Member:
         turn = self._turn(now)
         return leading.resign(turn, successor), turn.outputs()
 
+    def set_stopping(self, now: int, *, is_stopping: bool) -> Outputs:
+        """Prepare an orderly stop, or call it off. A replica then waits for `state.may_stop`."""
+        turn = self._turn(now)
+        turn.state.is_stopping, turn.state.may_stop = is_stopping, False
+        following.announce_stop(turn)
+        return turn.outputs()
+
+    def has_successor(self, now: int) -> bool:
+        """Whether this is a primary for which `hand_over` is likely to succeed soon."""
+        return self.state.role is Role.PRIMARY and bool(leading.successors(self._turn(now)))
+
+    def hand_over(self, now: int) -> tuple[bool, Outputs]:
+        """Let any member take over that has the whole log and stays; returns whether one does."""
+        turn = self._turn(now)
+        return turn.state.role is Role.PRIMARY and leading.hand_over(turn), turn.outputs()
+
     def take_over(self, slots: int, now: int) -> Outputs:
         """Begin a shard of its own, which may lose writes: `CLUSTER FAILOVER TAKEOVER`."""
         turn = self._turn(now)
@@ -257,6 +274,15 @@ class Member:
         followers = filter(None, map(turn.primary_state.followers.get, turn.config.members))
         return 1 + sum(leading.keeps_up(turn, progress) for progress in followers)
 
+    @property
+    def has_stopping_member(self) -> bool:
+        """Whether this is a primary, and another member has said that it stops."""
+        primary_state, config = self.state.primary_state, self.state.config
+        if primary_state is None or config is None:
+            return False
+        followers = filter(None, map(primary_state.followers.get, config.members))
+        return any(map(leading.is_stopping, followers))
+
     def serves(self, slot: int) -> bool:
         """Whether this node answers for a slot."""
         return handover.serves(self.state, slot)
@@ -292,6 +318,10 @@ def handle(turn: MemberTurn, sender: NodeId, message: messages.Message) -> None:
             leading.on_attach(turn, sender, message)
         case messages.Attached():
             following.on_attached(turn, sender, message)
+        case messages.Stopping():
+            stopping.on_stopping(turn, sender, message)
+        case messages.MayStop():
+            stopping.on_may_stop(turn, sender, message)
         case messages.WitnessAck():
             witness.on_witness_ack(turn, sender, message)
         case messages.HandoverOffer():

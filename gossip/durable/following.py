@@ -15,7 +15,7 @@ arrives.
 
 from ..messages import NodeId
 from .leading import step_down
-from .messages import Ack, Attach, Attached, Heartbeat, HeartbeatReply, HigherTerm
+from .messages import Ack, Attach, Attached, Heartbeat, HeartbeatReply, HigherTerm, Stopping
 from .records import cut, ends_of_terms
 from .state import Role
 from .turn import CaughtUp, MemberTurn, Stalled
@@ -39,6 +39,8 @@ def on_heartbeat(turn: MemberTurn, sender: NodeId, message: Heartbeat) -> None:
     state.bound_until = max(state.bound_until, turn.now + state.timeout_ms)
     state.election_at = turn.soon(8) + state.timeout_ms
     _watch_link(turn, message)
+    state.heartbeat_sent_at = message.sent_at
+    announce_stop(turn)
     could_lead = state.can_write and not state.is_incomplete
     answer = HeartbeatReply(
         message.term, message.sent_at, state.timeout_ms, state.has_link, could_lead
@@ -46,6 +48,13 @@ def on_heartbeat(turn: MemberTurn, sender: NodeId, message: Heartbeat) -> None:
     turn.send(sender, answer)
     if not state.has_link and turn.now >= state.attach_again_at:
         attach(turn, copies_all=False)
+
+
+def announce_stop(turn: MemberTurn) -> None:
+    """Tell the primary if this member is about to stop; see `stopping`."""
+    state = turn.state
+    if state.is_stopping and state.primary_id is not None:
+        turn.send(state.primary_id, Stopping(state.term, state.heartbeat_sent_at))
 
 
 def _watch_link(turn: MemberTurn, message: Heartbeat) -> None:

@@ -25,6 +25,8 @@ PATIENCE: Final = 0.4
 FIRST_PATIENCE: Final = 0.1
 #: For how many T a primary waits for the replication links of members that answer on the bus.
 LINK_PATIENCE: Final = 2
+#: A member has caught up if it acknowledges a write within this time.
+CAUGHT_UP_MS: Final = 50
 _MATCH_OFFSET: Final = attrgetter("match_offset")
 
 
@@ -77,7 +79,7 @@ def advance_commit(turn: MemberTurn) -> None:
     state, primary_state = turn.state, turn.primary_state
     config = state.history[-1].config
     offset = min(state.end, quorum_value(turn, config, state.written, _MATCH_OFFSET))
-    if config.witness is not None and is_ahead(state) and is_behind(turn, partner_of(turn)):
+    if config.witness is not None and is_ahead(state) and not is_awaited(turn, partner_of(turn)):
         offset = state.written
     if offset > primary_state.committed and may_commit(turn, offset):
         primary_state.committed, primary_state.waits_since = offset, turn.now
@@ -136,6 +138,21 @@ def is_behind(turn: MemberTurn, progress: Progress) -> bool:
     return turn.now - since > PATIENCE * timeout_ms
 
 
+def is_stopping(progress: Progress) -> bool:
+    """Whether a node has said that it stops, and has not come back since."""
+    return progress.stopping_at is not None and progress.stopping_at >= progress.heard_at
+
+
+def is_catching_up(progress: Progress) -> bool:
+    """Whether a node has stopped or made a new link, and is not close to the end of the log yet."""
+    return progress.round_ms is not None
+
+
+def is_awaited(turn: MemberTurn, partner: Progress) -> bool:
+    """Whether the writes of a primary that is ahead wait for the other member again."""
+    return not (is_catching_up(partner) or is_behind(turn, partner))
+
+
 def keeps_up(turn: MemberTurn, progress: Progress) -> bool:
     """Whether a member has all that is committed, or is not needed and only a moment behind."""
     config = turn.config
@@ -169,6 +186,7 @@ def on_attach(turn: MemberTurn, sender: NodeId, message: Attach) -> None:
     if state.role is Role.PRIMARY and message.term == state.term:
         progress = progress_of(turn, sender)
         progress.match_offset, progress.awaited, progress.awaited_since = 0, state.end, turn.now
+        progress.round_ms = FOREVER
         offset = divergence_offset(ends_of_terms(state.history, state.end), message.ends)
         turn.send(sender, Attached(state.term, offset, state.end))
 
@@ -181,10 +199,19 @@ def on_ack(turn: MemberTurn, sender: NodeId, message: Ack) -> None:
     progress = progress_of(turn, sender)
     progress.match_offset = max(progress.match_offset, message.offset)
     if progress.match_offset >= progress.awaited:
+        if progress.round_ms is not None and not is_stopping(progress):
+            _end_round(turn, progress, progress.round_ms)
         progress.awaited_since = None
         await_more(turn, progress)
     if progress.match_offset > turn.primary_state.committed:
         advance_commit(turn)
+
+
+def _end_round(turn: MemberTurn, progress: Progress, last_ms: int) -> None:
+    """A node catches up in rounds, as in Raft, until one is short, or no shorter than the last."""
+    round_ms = 0 if progress.awaited_since is None else turn.now - progress.awaited_since
+    is_gaining = CAUGHT_UP_MS < round_ms < last_ms and progress.match_offset < turn.state.end
+    progress.round_ms = round_ms if is_gaining else None
 
 
 def await_more(turn: MemberTurn, progress: Progress) -> None:
@@ -246,7 +273,10 @@ def _able_members(turn: MemberTurn) -> list[NodeId]:
     able = [
         node_id
         for node_id, progress in primary_state.followers.items()
-        if node_id in config.members and progress.could_lead and progress.bound_until > turn.now
+        if node_id in config.members
+        and progress.could_lead
+        and progress.bound_until > turn.now
+        and not is_stopping(progress)
     ]
     # The witness helps only if it knows that neither member is ahead.
     has_witness = (
@@ -271,7 +301,27 @@ def _successor(turn: MemberTurn) -> NodeId | None:
 
 
 def _may_succeed(turn: MemberTurn, member: NodeId) -> bool:
-    return progress_of(turn, member).match_offset >= turn.state.end and is_settled(turn)
+    progress = progress_of(turn, member)
+    has_all = progress.match_offset >= turn.state.end
+    return has_all and is_settled(turn) and not is_stopping(progress)
+
+
+def successors(turn: MemberTurn) -> list[NodeId]:
+    """The members that could take over as soon as they have the whole log."""
+    return [
+        node_id
+        for node_id, progress in turn.primary_state.followers.items()
+        if node_id in turn.config.members
+        and progress.match_offset > 0
+        and progress.bound_until > turn.now
+        and not is_stopping(progress)
+    ]
+
+
+def hand_over(turn: MemberTurn) -> bool:
+    """Resign in favour of any successor, once no reply waits for a commit."""
+    is_committed = turn.primary_state.committed >= turn.state.end
+    return is_committed and any(resign(turn, each) for each in successors(turn))
 
 
 def resign(turn: MemberTurn, successor: NodeId) -> bool:

@@ -106,6 +106,21 @@ class Ack:
     is_complete: bool
 
 
+@record
+class Stopping:
+    """The sender is about to stop. `sent_at` echoes the last `Heartbeat`."""
+
+    term: int
+    sent_at: int
+
+
+@record
+class MayStop:
+    """The primary does not need the receiver any more."""
+
+    term: int
+
+
 # ---- the primary and the witness -----------------------------------------------------------------
 
 
@@ -165,6 +180,8 @@ Message: TypeAlias = (
     | Attach
     | Attached
     | Ack
+    | Stopping
+    | MayStop
     | WitnessUpdate
     | WitnessAck
     | HandoverOffer

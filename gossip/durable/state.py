@@ -59,6 +59,10 @@ class Progress:
     #: An offset that the node has yet to acknowledge, and since when (None: there is none).
     awaited: int = 0
     awaited_since: int | None = None
+    #: While it catches up: how long it took to acknowledge the last awaited offset.
+    round_ms: int | None = None
+    #: When the last `Heartbeat` was sent that it has answered with `Stopping`.
+    stopping_at: int | None = None
 
 
 @define(eq=False)
@@ -125,13 +129,17 @@ class State:
     is_witness_told: bool = False
     #: Once its file reaches this offset, it lacks nothing any more.
     complete_at: int | None = None
-    #: When the last `Heartbeat` came.
+    #: When the last `Heartbeat` came, and when it was sent by the clock of the primary.
     last_heartbeat_at: int = NEVER
+    heartbeat_sent_at: int = 0
     #: How far replication had got then, and when it last advanced or had nothing to do.
     progress: int = 0
     progress_at: int = NEVER
     #: Whether its disk takes writes.
     can_write: bool = True
+    #: Whether it is about to stop, and whether its primary has agreed.
+    is_stopping: bool = False
+    may_stop: bool = False
     # ---- elections
     election_at: int = NEVER
     votes: set[NodeId] = Factory(set)
@@ -153,7 +161,7 @@ class State:
 
     def follow(self, primary_id: NodeId | None) -> None:
         """Leave the present primary for another one, or for none."""
-        self.primary_id = primary_id
+        self.primary_id, self.may_stop = primary_id, False
         self.detach()
 
     def detach(self) -> None:

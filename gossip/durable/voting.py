@@ -27,7 +27,8 @@ MAX_DOUBLINGS: Final = 3
 def on_tick(turn: MemberTurn) -> None:
     """Stand for election if the primary has been silent for too long."""
     state = turn.state
-    if state.role is not Role.PRIMARY and turn.now >= max(state.election_at, state.bound_until):
+    is_due = turn.now >= max(state.election_at, state.bound_until)
+    if state.role is not Role.PRIMARY and is_due and not state.is_stopping:
         start_pre_vote(turn)
 
 
@@ -52,7 +53,11 @@ def _request_votes(turn: MemberTurn, term: int) -> None:
 
 
 def on_timeout_now(turn: MemberTurn, sender: NodeId, message: TimeoutNow) -> None:
-    """The primary has resigned, and this node has its whole log."""
+    """The primary has resigned, and this node has its whole log.
+
+    A node that has just begun to stop stands, too, and then hands over itself: the others would
+    have to wait for their promises to end.
+    """
     state = turn.state
     if sender == state.primary_id and message.term == state.term:
         state.resigned, state.bound_until = message.term, NEVER

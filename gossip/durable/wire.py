@@ -82,6 +82,8 @@ _FORMS: Final[Mapping[str, tuple[type[BusMessage], tuple[_Kind, ...]]]] = {
     "following": (messages.HeartbeatReply, (_NUMBER, _NUMBER, _NUMBER, _FLAG, _FLAG)),
     "attach": (messages.Attach, (_NUMBER, _ENDS)),
     "attached": (messages.Attached, (_NUMBER, _NUMBER, _NUMBER)),
+    "stopping": (messages.Stopping, (_NUMBER, _NUMBER)),
+    "may-stop": (messages.MayStop, (_NUMBER,)),
     "notice": (messages.WitnessUpdate, (_NUMBER, _NUMBER, _maybe(_NAME), _VERSION)),
     "noted": (messages.WitnessAck, (_NUMBER, _NUMBER)),
     "give": (messages.HandoverOffer, (_NAME, _Kind(handover_word, handover_from))),

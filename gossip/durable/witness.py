@@ -4,12 +4,12 @@ The witness remembers which of the two *may be ahead* of the other.
 
 * Usually neither is. A write is committed when both have it, so the witness votes for the first
   candidate in a new term.
-* If the other member is silent, the primary tells the witness that it will be ahead. From then on,
-  the witness votes for nobody else. So the primary may go on alone: it needs neither copies nor a
-  lease, even if the witness fails, too. It syncs its log, which is the only copy.
-* When the other member answers again, writes wait for it again. As soon as it has everything that
-  was committed without it, the primary stops being alone, and *then* tells the witness that neither
-  is ahead.
+* If the other member is silent or stops, the primary tells the witness that it will be ahead. From
+  then on, the witness votes for nobody else. So the primary may go on alone: it needs neither
+  copies nor a lease, even if the witness fails, too. It syncs its log, which is the only copy.
+* When the other member has nearly caught up, writes wait for it again. As soon as it has everything
+  that was committed without it, the primary stops being alone, and *then* tells the witness that
+  neither is ahead.
 
 Updates are numbered and repeated until they are answered, so a late one changes nothing.
 
@@ -24,7 +24,14 @@ from typing import Final
 from attrs import frozen
 
 from ..messages import NodeId
-from .leading import is_behind, may_commit, partner_of, update_commit_and_lease
+from .leading import (
+    is_behind,
+    is_catching_up,
+    is_stopping,
+    may_commit,
+    partner_of,
+    update_commit_and_lease,
+)
 from .messages import HigherTerm, Message, Vote, VoteRequest, WitnessAck, WitnessUpdate
 from .records import Version
 from .state import Progress
@@ -101,9 +108,9 @@ def on_tick(turn: MemberTurn) -> None:
     if witness is None:
         return
     partner = partner_of(turn)
-    if is_behind(turn, partner):
+    if is_behind(turn, partner) or is_stopping(partner):
         _update_witness(turn, state.node_id, witness.since)
-    elif is_level(turn, partner):
+    elif is_level(turn, partner) and not is_catching_up(partner):
         _update_witness(turn, None, witness.since)
     if primary_state.witness_update is not None and not primary_state.is_witness_acked:
         ahead, since = primary_state.witness_update

@@ -3,6 +3,7 @@
 shards 3 2 [witness=yes] [spares=1] [option=value ...]   shards a, b, ... with nodes a0, a1, ...
 write a0 KEY, read a0 KEY      a client sends a request; `run` prints the reply
 kill a0, power a0, start a0, freeze a0, thaw a0, disk a0 MS (how slow it is)
+stop a0                        it stops in good order (SIGTERM)
 cut a0 (from all), cut a0 a1 (from each other), mute a0 (is not heard any more), heal
 stall a1 in|out                one direction of a replica's present link holds everything for ever
 crowd a0                       it loses its replication links, and accepts no new ones
@@ -22,6 +23,7 @@ from clustrio.gossip.durable.messages import Attach
 from clustrio.gossip.durable.turn import Event
 from clustrio.tools.laboratory.sim.durable.moves import move
 from clustrio.tools.laboratory.sim.durable.node import Answer, Envelope, Node
+from clustrio.tools.laboratory.sim.durable.stops import stop
 from clustrio.tools.laboratory.sim.durable.swarm import Options, draw
 from clustrio.tools.laboratory.sim.durable.world import World as Simulated
 
@@ -59,11 +61,16 @@ class Broken:
     client: int
 
 
+@frozen
+class Stopped:
+    """A process has ended in good order."""
+
+
 class World(Simulated):
     """A simulated world that also records what clients see."""
 
     def __init__(self, options: Options) -> None:
-        self.seen: list[tuple[int, str, Event | Reply | Broken]] = []
+        self.seen: list[tuple[int, str, Event | Reply | Broken | Stopped]] = []
         super().__init__(options)
 
     def on_event(self, node: Node, event: Event) -> None:
@@ -135,6 +142,10 @@ class Story:
 
     def on_kill(self, names: list[str], options: dict[str, str]) -> None:
         self.world.crash(self.world.node(names[0]))
+
+    def on_stop(self, names: list[str], options: dict[str, str]) -> None:
+        world, name = self.world, names[0]
+        stop(world, world.node(name), lambda: world.seen.append((world.queue.now, name, Stopped())))
 
     def on_power(self, names: list[str], options: dict[str, str]) -> None:
         self.world.crash(self.world.node(names[0]), power=True)
@@ -252,7 +263,7 @@ class Story:
         return "\n".join(filter(None, map(_node_text, self.world.nodes)))
 
 
-def _text(event: Event | Reply | Broken) -> str:
+def _text(event: Event | Reply | Broken | Stopped) -> str:
     words = [f"{each.name}={getattr(event, each.name)}" for each in fields(type(event))]
     return " ".join([type(event).__name__, *words])
 

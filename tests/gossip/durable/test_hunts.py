@@ -3,7 +3,7 @@
 import pytest
 
 from clustrio.tools.laboratory.sim.durable.bugs import BUGS
-from clustrio.tools.laboratory.sim.durable.hunts import HUNTS, TOLD
+from clustrio.tools.laboratory.sim.durable.hunts import HUNTS, ROLLING, TOLD
 from clustrio.tools.laboratory.sim.durable.run import Run
 from clustrio.tools.laboratory.sim.durable.swarm import draw
 from clustrio.tools.laboratory.sim.planting import planted
@@ -17,6 +17,7 @@ CANARIES = (
     "ignore_copying",
     "answer_dirty_reads",
     "trust_old_appointments",
+    "await_returning",
 )
 
 
@@ -37,6 +38,12 @@ def test_seeds_keep_all_promises(first: int) -> None:
     for seed in range(first, first + 10):
         outcome = Run(draw(seed)).go()
         assert outcome.verdict is Verdict.OK, f"{outcome.line}\n{outcome.details}"
+
+
+@pytest.mark.slow
+def test_no_request_waits_for_a_member_that_stops_or_returns() -> None:
+    outcome = Run(draw(0, {**ROLLING, "copy_ms": 300, "copy_share": 1.0})).go()
+    assert outcome.verdict is Verdict.OK, f"{outcome.line}\n{outcome.details}"
 
 
 @pytest.mark.slow

@@ -27,6 +27,8 @@ MESSAGES: list[BusMessage] = [
     messages.WitnessUpdate(7, 4, None, Version(4, 9)),
     messages.WitnessAck(7, 4),
     messages.HandoverOffer("a" * 40, Handover(Version(4, 9), 0b1110_0101, "b" * 40, "c" * 40)),
+    messages.Stopping(4, 1_000),
+    messages.MayStop(4),
     messages.HandoverReply("b" * 40, Version(4, 9), is_accepted=False),
     messages.Claim("a" * 40, 0b1110_0101),
     WitnessWanted(),

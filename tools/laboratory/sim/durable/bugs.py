@@ -236,6 +236,35 @@ def never_sync_alone(replace: Replace) -> None:
     replace(on_tick, tick)
 
 
+# ---- orderly stops -------------------------------------------------------------------------------
+
+
+def stop_unannounced(replace: Replace) -> None:
+    """A member stops without telling its primary, whose writes then wait for it."""
+    replace(following.announce_stop, nothing)
+
+
+def await_returning(replace: Replace) -> None:
+    """Writes wait for a member as soon as it is back, while it still copies the data."""
+    replace(leading.is_catching_up, no)
+
+
+def alone_on_stop(replace: Replace) -> None:
+    """A primary goes on alone as soon as the other member stops, without the witness."""
+    is_ahead = leading.is_ahead
+
+    def is_alone(state: State) -> bool:
+        followers = state.primary_state.followers.values() if state.primary_state else ()
+        return is_ahead(state) or any(map(leading.is_stopping, followers))
+
+    replace(is_ahead, is_alone)
+
+
+def hand_over_to_stopping(replace: Replace) -> None:
+    """A primary chooses a successor that is stopping itself."""
+    replace(leading.is_stopping, no, only_in=leading)
+
+
 # ---- slots ---------------------------------------------------------------------------------------
 
 
@@ -278,6 +307,10 @@ BUGS: Final[Mapping[str, Bug]] = {
         obey_late_notices,
         trust_old_appointments,
         never_sync_alone,
+        stop_unannounced,
+        await_returning,
+        alone_on_stop,
+        hand_over_to_stopping,
         take_before_given,
         take_twice,
     )

@@ -9,6 +9,7 @@ from collections.abc import Callable
 from .....gossip.durable.changes import Add, Appoint, Change, Remove
 from .moves import move
 from .node import Node
+from .stops import stop
 from .world import World
 
 
@@ -99,6 +100,24 @@ class Faults:
 
         self.log.append((self.world.queue.now, f"restart {node.name}"))
         self.world.queue.push(self.world.queue.now + self.rng.randrange(1, 50), start, None, None)
+
+    def do_stop(self) -> None:
+        """A process stops in good order."""
+        node = self._node()
+        if node.is_working:
+            is_over = False
+
+            def start() -> None:
+                nonlocal is_over
+                is_over = True
+                self.world.restart(node)
+
+            def on_stopped() -> None:
+                if is_over:
+                    self.world.restart(node)
+
+            stop(self.world, node, on_stopped)
+            self._until_healed(f"stop {node.name}", start)
 
     def do_power(self) -> None:
         """A machine loses its power, unless another disk of the shard has just suffered."""

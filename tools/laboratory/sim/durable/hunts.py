@@ -29,6 +29,14 @@ PAIR: Final[Mapping[str, object]] = {
 }
 #: One fault at a time, after which somebody must answer soon.
 CALM: Final[Mapping[str, object]] = {"patience_ms": 3_000, "fault_length_ms": 4_000}
+#: One orderly stop at a time, during which no request may wait long.
+ROLLING: Final[Mapping[str, object]] = {
+    **PAIR,
+    "faults": ("stop",),
+    "patience_ms": 1_500,
+    "fault_length_ms": 300,
+    "wait_limit_ms": 100,
+}
 #: Clients hardly write, so a replica that is cut off is not outdated at once.
 READING: Final[Mapping[str, object]] = {**THREE, "write_share": 0.002}
 #: Many clients leave long ends of logs that are never committed.
@@ -40,7 +48,11 @@ WRITING: Final[Mapping[str, object]] = {
 }
 
 #: These are too rare for random runs. The story of `tests/data/durable` shows the difference.
-TOLD: Final[Mapping[str, str]] = {"commit_old_terms": "new_term", "forget_new_term": "new_term"}
+TOLD: Final[Mapping[str, str]] = {
+    "commit_old_terms": "new_term",
+    "forget_new_term": "new_term",
+    "hand_over_to_stopping": "stop_two",
+}
 
 HUNTS: Final[Mapping[str, Hunt]] = {
     "vote_for_older": Hunt("complete", 100),
@@ -113,6 +125,9 @@ HUNTS: Final[Mapping[str, Hunt]] = {
         "complete", 100, {**PAIR, "spares": 1, "faults": ("kill", "members", "members")}
     ),
     "never_sync_alone": Hunt("alive", 100, {**PAIR, "faults": ("power", "isolate")}),
+    "stop_unannounced": Hunt("prompt", 100, ROLLING),
+    "await_returning": Hunt("prompt", 100, {**ROLLING, "copy_ms": 300, "copy_share": 1.0}),
+    "alone_on_stop": Hunt("complete", 100, {**PAIR, "faults": ("stop", "stop", "pair", "kill")}),
     "take_before_given": Hunt(
         "owner", 100, {**THREE, "sizes": (3, 2), "faults": ("move", "isolate", "kill")}
     ),

@@ -10,7 +10,7 @@ from ..verdict import NotConverged, Outcome, Verdict
 from .bugs import BUGS
 from .faults import Faults
 from .swarm import Options
-from .world import World
+from .world import START_MS, World
 
 #: After the faults, each shard must serve within 1.25 T + this.
 SLACK_MS: Final = 600
@@ -58,7 +58,7 @@ class Run:
     def _phases(self) -> None:
         world, options = self.world, self.options
         world.start_clients()
-        world.run(500)
+        world.run(START_MS)
         world.answered_at = world.queue.now
         self.faults.start(options.safety_ms)
         world.run(options.safety_ms)

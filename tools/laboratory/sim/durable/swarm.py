@@ -9,6 +9,7 @@ from attrs import evolve, frozen
 FAULTS: Final[Mapping[str, str]] = {
     "kill": "a process dies and comes back",
     "restart": "a process is restarted, and back at once",
+    "stop": "a process hands over, stops in good order (SIGTERM), and comes back",
     "double": "whoever is elected soon dies as well",
     "power": "a machine loses its power, and what was not synced",
     "pause": "a process stands still (SIGSTOP)",
@@ -66,6 +67,8 @@ class Options:
     leaves_one: bool
     #: With only one fault at a time, somebody must answer within this time; 0: anything goes.
     patience_ms: int = 0
+    #: With only orderly stops, one at a time: how long a request may be held; 0: any time.
+    wait_limit_ms: int = 0
     bug: str = ""
 
     @property

@@ -19,6 +19,8 @@ from .swarm import Options
 from .truth import Truth
 
 KEYS_PER_SHARD: Final = 3
+#: The first election, and the first copies, have this much time before any fault.
+START_MS: Final = 500
 #: A clock that goes at a fifth of its speed.
 SLOW_PPM: Final = -800_000
 #: A client gives up after this at most.
@@ -177,6 +179,8 @@ class World:
             now = self.queue.now
             self.answer_count += 1
             self.answered_at = now
+            if asked[2] >= START_MS and 0 < self.options.wait_limit_ms < now - asked[2]:
+                raise NotConverged("prompt", f"{node.name} held a reply for {now - asked[2]} ms")
             if self.options.is_fair:
                 self.truth.on_owner(self.nodes, request.key)
             if self.options.is_fair or request.number is not None:
@@ -203,6 +207,8 @@ class World:
             node.disk_delay_ms = 0
             if node.is_paused:
                 node.resume()
+            if node.member is not None and node.member.state.is_stopping:
+                self.crash(node)
             if node in lost:
                 self.crash(node)
             else:

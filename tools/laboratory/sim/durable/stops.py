@@ -1,0 +1,43 @@
+"""Stops a simulated node in good order: what a server does around `gossip/durable/stopping`."""
+
+from collections.abc import Callable
+from typing import Final
+
+from .node import Node
+from .world import World
+
+_CHECK_MS: Final = 10
+#: A node waits at most this long for its successor and for its primary.
+_PATIENCE_MS: Final = 1_000
+
+
+def stop(world: World, node: Node, on_stopped: Callable[[], None]) -> None:
+    """Hand over, tell the primary, and end the process, unless it crashes before."""
+    member, boot, ends_at = node.member, node.boot, world.queue.now + _PATIENCE_MS
+
+    def check(nothing: None, nothing_else: None) -> None:
+        if not node.is_up or node.boot != boot:
+            return
+        if node.is_paused or (world.queue.now < ends_at and _must_wait(node)):
+            world.queue.push(world.queue.now + _CHECK_MS, check, None, None)
+            return
+        node.synced = node.written
+        world.crash(node)
+        on_stopped()
+
+    if member is not None:
+        node.carry_out(member.set_stopping(node.now, is_stopping=True))
+        node.paused_slots = -1
+    check(None, None)
+
+
+def _must_wait(node: Node) -> bool:
+    member = node.member
+    if member is None:
+        return False
+    if not node.is_primary:
+        return not member.state.may_stop
+    if not member.has_successor(node.now):
+        return False
+    node.carry_out(member.hand_over(node.now)[1])
+    return True
