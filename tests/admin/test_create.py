@@ -2,6 +2,7 @@
 
 import pytest
 
+from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.meeting import settle
 from clustrio.tools.local.node import Node
 
@@ -39,6 +40,16 @@ def test_one_master_is_enough_and_what_that_means_is_said() -> None:
         made = admin("create", node.address, "--yes").must()
         assert "with 1 master there is no automatic failover" in made.out
         assert node.is_ok()
+
+
+def test_a_durable_shard_of_three_needs_no_other_primaries_to_fail_over() -> None:
+    options = {"cluster-durable": "yes", "appendonly": "yes"}
+    with LocalCluster(1, 2, formed=False, relayed=False, options=options) as cluster:
+        places = [node.address for node in cluster.nodes]
+        three = admin("create", *places, "--replicas", 2, "--dry-run").must()
+        assert "no automatic failover" not in three.out
+        two = admin("create", *places[:2], "--replicas", 1, "--dry-run").must()
+        assert "no automatic failover" in two.out
 
 
 def test_a_broken_off_run_is_finished_by_the_next() -> None:

@@ -6,8 +6,9 @@ Nothing is wrong with such a cluster until a master fails, so `check` reports th
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from .connection import Connection
 from .diagnosis import Problem
-from .topology import Cluster, Member
+from .topology import Cluster
 
 _NAMES: Final = (
     "cluster-node-timeout",
@@ -25,13 +26,22 @@ _VOTERS_MIN: Final = 3
 
 def advice_on(cluster: Cluster) -> list[Problem]:
     """Settings that would delay or prevent a failover, worst first."""
-    settings = {node.name: _settings_of(node) for node in cluster.reachable}
+    settings = {node.name: _settings_of(node.connection) for node in cluster.reachable}
     return [*_prevented(cluster, settings), *_delayed(cluster, settings)]
 
 
-def _settings_of(node: Member) -> Mapping[str, str]:
+def elects_alone(connection: Connection) -> bool:
+    """Whether the shard of a node elects its primary without the votes of other primaries."""
+    return _elects_alone(_settings_of(connection))
+
+
+def _elects_alone(settings: Mapping[str, str]) -> bool:
+    return any(settings.get(name) == "yes" for name in _INDEPENDENT)
+
+
+def _settings_of(connection: Connection) -> Mapping[str, str]:
     """Omits settings that the node doesn't have, or that this user may not read."""
-    replies = node.connection.replies([("CONFIG", "GET", name) for name in _NAMES])
+    replies = connection.replies([("CONFIG", "GET", name) for name in _NAMES])
     found = {}
     for name, reply in zip(_NAMES, replies, strict=True):
         if isinstance(reply, list | tuple) and len(reply) == 2 and isinstance(reply[1], bytes):
@@ -41,9 +51,7 @@ def _settings_of(node: Member) -> Mapping[str, str]:
 
 def _prevented(cluster: Cluster, settings: Mapping[str, Mapping[str, str]]) -> Iterator[Problem]:
     masters = [node for node in cluster.primaries if node.line.slots]
-    elect_alone = any(
-        each.get(name) == "yes" for each in settings.values() for name in _INDEPENDENT
-    )
+    elect_alone = any(map(_elects_alone, settings.values()))
     if cluster.replicas and len(masters) < _VOTERS_MIN and not elect_alone:
         text = f"with {len(masters)} of them, masters cannot agree that one has failed, so its "
         text += "replica does not take over by itself"

@@ -12,6 +12,7 @@ from ...node.client.nodes import own_line
 from ...slots.address import Address
 from ...slots.plan_create import CreatePlan, PlannedReplica, plan_create
 from ...slots.slotset import SlotSet
+from .advice import elects_alone
 from .connection import Connection, close_all, parse_address
 from .diagnosis import shards_of
 from .failures import ReplyError, UsageError
@@ -63,7 +64,7 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
             address: _candidate(connection, plan, addresses)
             for address, connection in connections.items()
         }
-        _show(plan, screen)
+        _show(plan, screen, is_independent=all(map(elects_alone, connections.values())))
         fields = _fields(plan)
         if options.dry_run:
             return Report(True, {**fields, "dry_run": True, "created": False})
@@ -97,7 +98,7 @@ def _candidate(connection: Connection, plan: CreatePlan, addresses: Sequence[Add
     return require_empty(connection)
 
 
-def _show(plan: CreatePlan, screen: Screen) -> None:
+def _show(plan: CreatePlan, screen: Screen, *, is_independent: bool) -> None:
     for primary in plan.primaries:
         place = str(primary.address)
         screen.say(f"master  {place:<22} slots {primary.first_slot}-{primary.last_slot}")
@@ -106,7 +107,9 @@ def _show(plan: CreatePlan, screen: Screen) -> None:
                 screen.say(f"  replica {replica.address}")
     if plan.score:
         screen.say("some replicas share a host with their master or each other", "yellow")
-    if len(plan.primaries) < _FAILOVER_PRIMARIES_MIN:
+    # A shard that elects alone needs a third voter: a second replica, or a node of another shard.
+    has_voters = is_independent and plan.replicas and len(plan.primaries) + len(plan.replicas) > 2
+    if len(plan.primaries) < _FAILOVER_PRIMARIES_MIN and not has_voters:
         text = f"with {count(len(plan.primaries), 'master')} there is no automatic failover"
         screen.say(text, "yellow")
 
