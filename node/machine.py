@@ -17,6 +17,7 @@ from ..gossip.nodes_conf import StoredCluster
 from ..slots.randomness import Generator
 from .cluster.clients import ClusterClients
 from .cluster.cluster import Cluster
+from .cluster.leaving import Leaving
 from .cluster.ports import ClusterRuntime
 from .commands import load_families
 from .commands.client import describe
@@ -193,7 +194,7 @@ class Machine:
         migration = add(make(SlotMigration))
         cluster.listeners.append(migration)
         add(make(Handovers))
-        self.parts[Shutdown].join(cluster)
+        self.parts[Shutdown].join(make(Leaving))
         self.parts[Notifications].join(cluster.publish)
         self.parts[PubSub].join(cluster.publish)
         self.replication.online_listeners.append(cluster.marks.on_replica_online)

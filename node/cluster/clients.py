@@ -34,6 +34,8 @@ class ClusterClients:
         self.deliver = pubsub.deliver
         #: Ends subscriptions to shard channels in slots of another shard.
         self.end_subscriptions = pubsub.on_slots_left
+        #: Postpones requests for data while it is unclear which node should get them.
+        self.hold_data = holds.hold_data
         #: Ends leases in slots that other nodes may write to.
         self.end_leases = leases.on_slots_left
 

@@ -37,7 +37,6 @@ from ...slots import router
 from ...slots.hashing import SLOT_COUNT
 from ...slots.randomness import Generator
 from ...slots.table import SlotTable
-from ..data.propagation import encode_command
 from ..dispatch.debug_switches import DebugSwitches
 from ..dispatch.kernel import Kernel
 from ..dispatch.process import Process
@@ -363,10 +362,11 @@ class Cluster:
         """Whether this node may serve, as far as its own shard is concerned."""
         shard, is_replica = self.shard, self.view.primary_id is not None
         is_new = shard.config is None and not self.is_needed()
-        return not shard.is_on or is_replica or is_new or shard.may_serve()
+        return not shard.is_on or is_replica or is_new or shard.is_open
 
     def settle_health(self) -> None:
         """Decide again whether this node serves requests."""
+        self._clients.hold_data(self.shard.is_handing_over)
         self.view.is_healthy = self._is_ok and self.is_open
         self.routing.settle(range(SLOT_COUNT))
         self._clients.redirect_blocked(self.view, self.routing)
@@ -466,20 +466,6 @@ class Cluster:
     def is_needed(self) -> bool:
         """Whether this node serves slots."""
         return bool(self.core.state.myself.mask)
-
-    def ask_successor(self) -> bool:
-        """Ask a replica to take over from this node; False if there is none."""
-        if self.shard.is_on:
-            return self.shard.hand_over()
-        peers = {(peer.ip, peer.port) for peer in self._replication.peers if peer.gets_stream}
-        for node in self.core.state.nodes.values():
-            is_connected = {(node.ip, node.port), (node.ip, node.pport)} & peers
-            if node.replica_of == self.view.my_id and is_connected:
-                self._kernel.log.notice(f"Asking replica {node.node_id} to take over.")
-                words = (b"CLUSTER", b"FAILOVER", b"FORCE", b"REPLICAID", node.node_id.encode())
-                self._replication.feed(encode_command(words))
-                return True
-        return False
 
     # --- routing -----------------------------------------------------------------------------
 

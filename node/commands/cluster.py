@@ -14,6 +14,7 @@ from ..dispatch.registry import family, since
 from ..dispatch.session import ClientKind, Session, Wait
 from ..errors import SYNTAX, CommandError, unknown_form, wrong_arity
 from ..replication.refusals import ReadsReplicas, TakesRedirects
+from ..replication.shutdown import Shutdown
 from ..resp.encoder import OK
 from ..values.numbers import parse_integer
 from .cluster_requests import CHANGE, carry_out, node_id_from
@@ -95,13 +96,13 @@ def replicate(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
 
 @command("CLUSTER FAILOVER [FORCE|TAKEOVER]", CHANGE)
 @since("3.0.0")
-def failover(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
+def failover(session: Session, args: list[bytes], cluster: Cluster, shutdown: Shutdown) -> bytes:
     """Makes this replica take over from its primary."""
     if len(args) == 5 and args[3].upper() == b"REPLICAID":
         # A primary that shuts down asks one of its replicas, in the stream for all of them.
         if session.kind is not ClientKind.MASTER or args[2].upper() != b"FORCE":
             raise SYNTAX
-        if args[4].decode("latin-1") != cluster.view.my_id:
+        if args[4].decode("latin-1") != cluster.view.my_id or shutdown.is_under_way:
             return OK
         return carry_out(session, ask.Failover(force=True), cluster)
     if len(args) > 3:

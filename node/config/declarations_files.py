@@ -10,7 +10,7 @@ from .special_kinds import SaveKind, SavePoint
 
 _IMMUTABLE: Final = Trait.IMMUTABLE
 _MIB: Final = 1024**2
-_SHUTDOWN_WAYS: Final = ("default", "save", "nosave", "now", "force")
+_SHUTDOWN_WAYS: Final = ("default", "save", "nosave", "now", "force", "safe", "failover")
 
 
 def _is_path(name: str) -> bool:
@@ -97,7 +97,7 @@ class SnapshotDirectives(Declarations):
     shutdown_on_sigterm = Directive(
         FlagsKind(_SHUTDOWN_WAYS),
         frozenset(),
-        "Shutdown options for SIGTERM.",
+        "Shutdown options for SIGTERM; with failover, a primary hands over to a replica first.",
         validate=_shutdown_problem,
     )
 

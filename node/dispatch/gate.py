@@ -84,6 +84,8 @@ class Gate(Checks):
         self.served: bytearray | None = None
         #: Called after a change of `names`, `served` or `slot_use`.
         self.on_tables: Callable[[], None] = _nothing
+        #: Whether requests are postponed before they are checked, because the role is changing.
+        self.postpones_first = False
         #: The reasons why all clients must pass the gate.
         self._reasons: set[Step | str] = set()
 
@@ -242,6 +244,8 @@ class Gate(Checks):
         was_asking = session.asking
         # A script's declared flags apply to the command that runs it.
         checked = command.as_sent(args)
+        if self.postpones_first and self.postpone and self.postpone(session, checked, args):
+            return b""
         try:
             if self._check(session, checked, args):
                 return self.heard(session, b"")

@@ -10,6 +10,7 @@ checked again, and is then executed or redirected.
   it is on one side only. Databases are not distinguished, because MOVE and COPY work across them.
 * While slots change their owner, reads wait, too, because the data on this node may already be
   stale.
+* While a durable shard elects the successor of this node, all requests for data wait.
 """
 
 from collections.abc import Collection, Iterable
@@ -44,13 +45,14 @@ class Holds:
         #: Per slot: 1 during the handover to another node.
         self._closed = bytearray(SLOT_COUNT)
         self._closed_count = 0
+        self._holds_data = False
         #: The waiting sessions and their requests.
         self._waiting: dict[Session, tuple[Command, list[bytes]]] = {}
 
     @property
     def are_any(self) -> bool:
         """Whether any request may have to wait."""
-        return bool(self._pauses or self._keys or self._closed_count)
+        return bool(self._pauses or self._keys or self._closed_count or self._holds_data)
 
     def _settle(self) -> None:
         """Update the gate and the waiting clients after a change."""
@@ -139,6 +141,12 @@ class Holds:
             self._closed[slot] = 0
         self._settle()
 
+    def hold_data(self, is_held: bool) -> None:
+        """Postpone all requests for data, even those that would be refused now, or resume them."""
+        if is_held != self._holds_data:
+            self._holds_data = self._gate.postpones_first = is_held
+            self._settle()
+
     # --- the gate's question -----------------------------------------------------------------
 
     def _postpone(self, session: Session, command: Command, args: list[bytes]) -> bool:
@@ -157,6 +165,11 @@ class Holds:
         self._waiting.pop(session, None)
 
     def _must_wait(self, session: Session, command: Command, args: list[bytes]) -> bool:
+        if self._holds_data and any(
+            each.sees_data or each.keys_of is not None or Flag.WRITE in each.flags
+            for each, _ in requests_of(session, command, args)
+        ):
+            return True
         return self._is_paused(session, command) or self._is_out_of_reach(session, command, args)
 
     def _is_paused(self, session: Session, command: Command) -> bool:

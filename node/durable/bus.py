@@ -47,6 +47,10 @@ class Receiver(Protocol):
     def promised(self) -> int:
         """The newest term that it has promised to follow."""
 
+    @property
+    def is_stopping(self) -> bool:
+        """Whether this member is about to stop."""
+
     def expects(self, sender: NodeId) -> bool:
         """Whether this node will belong to the shard of that primary."""
 
@@ -106,7 +110,7 @@ class ShardBus:
             # At the greatest possible term, elections would end for good.
             log.warning(f"Ignoring a message with an absurd term from node {sender}")
         elif isinstance(message, WitnessWanted):
-            if self._kernel.config.cluster_durable_witness:
+            if self._kernel.config.cluster_durable_witness and not shard.is_stopping:
                 self.post(sender, WitnessOffered(), shard_id)
         elif isinstance(message, WitnessOffered):
             self.offers.add(sender)

@@ -142,7 +142,7 @@ class ShardMembers:
         if any(map(self._settle_replica, state.replicas_of(state.myself))):
             return
         if len(config.members) == 2 and self._ticks >= self._no_witness_until:
-            self._care_for_witness(config)
+            self._care_for_witness(config, is_urgent=member.has_stopping_member)
 
     def _follow(self, state: State) -> None:
         """Let the bus know whose replica this node is."""
@@ -183,11 +183,12 @@ class ShardMembers:
     def _remove(self, node_id: NodeId) -> str | None:
         return self._change(Remove(node_id), f"{node_id} is a member no more")
 
-    def _care_for_witness(self, config: ShardConfig) -> None:
+    def _care_for_witness(self, config: ShardConfig, *, is_urgent: bool) -> None:
+        """`is_urgent`: the other member stops, and only waits until a witness has answered."""
         state, witness = self._cluster.core.state, config.witness
         if witness is not None:
             node = state.nodes.get(witness.node_id)
-            if node is None or node.is_failed:
+            if node is None or node.is_failed or (is_urgent and node.inbound is None):
                 self._change(Appoint(None), "its witness has failed, so it has none")
             return
         nodes = [
@@ -200,7 +201,7 @@ class ShardMembers:
             best = min(offers, key=lambda node: (node.ip in hosts, node.node_id))
             self._shard.bus.offers.clear()
             self._change(Appoint(best.node_id), f"{best.node_id} is its witness")
-        elif self._ticks % _ASK_TICKS == 0:
+        elif is_urgent or self._ticks % _ASK_TICKS == 0:
             for node in nodes[:_ASKED_MAX]:
                 self._shard.bus.post(node.node_id, WitnessWanted())
 

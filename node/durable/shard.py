@@ -21,7 +21,7 @@ from ...gossip.durable.core import Member
 from ...gossip.durable.encoding import number_from, parse_record, record_words, slots_word
 from ...gossip.durable.handover import served_slots
 from ...gossip.durable.records import ConfigEntry, History, ShardConfig
-from ...gossip.durable.state import HardState, Role
+from ...gossip.durable.state import NEVER, HardState, Role
 from ...gossip.durable.turn import (
     NOTHING,
     BecamePrimary,
@@ -53,6 +53,8 @@ RECORD: Final = (b"CLUSTER", b"SYNCSLOTS", b"SHARD")
 #: How many shard records a new file or a copy keeps. A replica whose log ends in an older term
 #: than these gets a full copy.
 RECORDS_KEPT: Final = 16
+#: After this node has resigned, requests wait at most this long for its successor.
+_SUCCESSOR_MS: Final = 2_000
 
 
 class Shard:
@@ -97,7 +99,9 @@ class Shard:
         self.is_linked = False
         #: Whether this node has never been in a shard, or has left it.
         self.may_begin = False
-        self._was_open = False
+        self._was_open = (False, False)
+        #: Until when the successor is awaited in whose favor this node has resigned.
+        self._successor_due_ms = NEVER
         #: When the primary's stream last brought bytes, as of the last tick.
         self._heard_ms = 0
         #: Asks for a `tick` at once; see `on_hurry`.
@@ -294,8 +298,8 @@ class Shard:
 
     def settle(self) -> None:
         """Start or stop to serve requests."""
-        if self.may_serve() != self._was_open:
-            self._was_open = not self._was_open
+        if (is_open := (self.may_serve(), self.is_handing_over)) != self._was_open:
+            self._was_open = is_open
             self._cluster.settle_health()
 
     # --- what others ask -------------------------------------------------------------------------
@@ -311,6 +315,36 @@ class Shard:
         if self.member is None or self.is_primary or (self.config is None and self.may_begin):
             return False
         return self._cluster.core.state.myself.is_primary
+
+    @property
+    def is_handing_over(self) -> bool:
+        """Whether this node has just resigned, and the bus does not know its successor yet."""
+        return self.now() < self._successor_due_ms and self.is_deposed
+
+    @property
+    def is_open(self) -> bool:
+        """Whether requests for the slots of this node are executed or postponed, not refused."""
+        return self.may_serve() or self.is_handing_over
+
+    @property
+    def may_stop(self) -> bool:
+        """Whether no primary relies on this node, or is about to."""
+        if self.member is None or self.is_primary or self.member.state.may_stop:
+            return True
+        return not self.member.state.has_link and self.now() >= self._successor_due_ms
+
+    def maybe_unready(self) -> str | None:
+        """Why this node does not count as a copy of its shard; None if it does."""
+        member, config = self.member, self.config
+        if member is None or config is None or member.state.node_id not in config.members:
+            return "the node is not a member of its durable shard yet"
+        state = member.state
+        if self.is_primary:
+            is_serving = member.committed and self.may_serve()
+            return None if is_serving else "the primary of the durable shard commits no writes"
+        if state.is_incomplete or not state.is_attached or state.written < (state.complete_at or 0):
+            return "the member has not caught up with its durable shard"
+        return None
 
     @property
     def config(self) -> ShardConfig | None:
@@ -335,6 +369,11 @@ class Shard:
     def promised(self) -> int:
         """The newest term that this node has promised to follow."""
         return 0 if self.member is None else self.member.state.promised
+
+    @property
+    def is_stopping(self) -> bool:
+        """Whether this member is about to stop."""
+        return self.member is not None and self.member.state.is_stopping
 
     def expects(self, sender: NodeId) -> bool:
         """Whether this node will belong to the shard of that primary."""
@@ -590,17 +629,30 @@ class Shard:
         return refusal
 
     def hand_over(self) -> bool:
-        """Let any member take over that has all data; returns whether one has."""
-        config = self.config
-        return config is not None and any(map(self.resign, config.members))
+        """Resign as soon as a member has all data; returns False if there is no successor."""
+        member = self.member
+        if member is None or not member.has_successor(self.now()):
+            return self.is_handing_over
+        self._persistence.files.flush_aof()
+        self.catch_up()
+        self._resign(*member.hand_over(self.now()))
+        return True
 
-    def resign(self, successor: NodeId) -> bool:
-        """Let a member take over that has all data; returns whether it has."""
+    def resign(self, successor: NodeId) -> None:
+        """Let a member take over, if it has all data."""
         assert self.member is not None
         self.catch_up()
-        has_resigned, outputs = self.member.resign(successor, self.now())
+        self._resign(*self.member.resign(successor, self.now()))
+
+    def _resign(self, has_resigned: bool, outputs: Outputs) -> None:
+        if has_resigned:
+            self._successor_due_ms = self.now() + _SUCCESSOR_MS
         self._carry_out(outputs)
-        return has_resigned
+
+    def set_stopping(self, *, is_stopping: bool) -> None:
+        """Tell the primary that this node is about to stop, or call that off."""
+        if self.member is not None:
+            self._carry_out(self.member.set_stopping(self.now(), is_stopping=is_stopping))
 
     def take_over(self, slots: int) -> None:
         """Begin a record with this node as the only member. This may lose acknowledged writes."""

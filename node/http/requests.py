@@ -76,7 +76,9 @@ class Metrics:
 
 @frozen
 class Health:
-    """Report whether the node can serve requests."""
+    """Report whether the node can serve requests, or whether it has a whole copy of its data."""
+
+    asks_ready: bool = False
 
 
 #: Operations that are executed as commands.
@@ -161,14 +163,14 @@ def read_request_untrusted(request: Request, caller: Caller) -> Operation:
 
 
 def _read_report(method: str, path: str) -> Metrics | Health:
-    if path not in ("/metrics", "/health"):
+    if path not in ("/metrics", "/health", "/ready"):
         raise RefusalError(
             404,
             "there is nothing at this path",
-            "use /cache/KEY, /cache/batch, /metrics or /health",
+            "use /cache/KEY, /cache/batch, /metrics, /health or /ready",
         )
     _check_method(method, "GET")
-    return Metrics() if path == "/metrics" else Health()
+    return Metrics() if path == "/metrics" else Health(asks_ready=path == "/ready")
 
 
 def _check_method(method: str, *allowed: str) -> None:

@@ -5,11 +5,14 @@ is limited by `shutdown-timeout`, and the shutdown can be aborted until the end 
 
 With FAILOVER, a primary of a cluster then asks one of its replicas to take over, and ends as a
 replica. Clients whose writes were paused are redirected, so they notice nothing but a short delay.
+
+A replica of a durable shard waits until its primary can do without it.
 """
 
+from collections.abc import Sequence
 from typing import Final, Protocol
 
-from attrs import evolve, frozen
+from attrs import frozen
 
 from ..dispatch.clients import Clients
 from ..dispatch.holds import Holds, PauseMode
@@ -25,6 +28,10 @@ from .state import Replication
 SHUTDOWN_FAILED: Final = CommandError(b"ERR Errors trying to SHUTDOWN. Check logs.")
 _PAUSE: Final = "shutdown"
 _FOREVER_MS: Final = 1 << 60
+#: How long a former primary stays to redirect its clients.
+_REDIRECTS_MS: Final = 100
+#: How long a member of a durable shard waits at most for the consent of its primary.
+_CONSENT_MS: Final = 2_000
 
 
 @frozen
@@ -49,8 +56,14 @@ class Membership(Protocol):
     def is_needed(self) -> bool:
         """Whether this node serves slots."""
 
-    def ask_successor(self) -> bool:
-        """Ask a replica with all data to take over; False if there is none."""
+    def set_stopping(self, *, is_stopping: bool) -> None:
+        """The shutdown begins, or is called off."""
+
+    def may_stop(self) -> bool:
+        """Whether no primary of a durable shard relies on this node."""
+
+    def hand_over(self, current: Sequence[Peer]) -> bool:
+        """Take the next step; False if there is no successor. `current` replicas have all data."""
 
 
 class Shutdown:
@@ -76,8 +89,8 @@ class Shutdown:
         self._ends_ms: int | None = None
         self._offset = 0
         self._options = ShutdownOptions()
-        #: Whether a replica was asked to take over.
-        self._is_handing_over = False
+        self._is_paused = False
+        self._redirects_until_ms = self._consent_due_ms = 0
         #: The cluster; None if the cluster mode is off.
         self.membership: Membership | None = None
         self._waiting: list[Session] = []
@@ -88,7 +101,7 @@ class Shutdown:
 
     @property
     def is_under_way(self) -> bool:
-        """Whether the node is waiting for replicas."""
+        """Whether the node is waiting for other nodes."""
         return self._ends_ms is not None
 
     def remaining_ms(self) -> int:
@@ -102,16 +115,22 @@ class Shutdown:
         """
         if self.is_under_way and not options.is_now:
             return False
-        self._options, self._is_handing_over = options, False
+        self._options, membership = options, self.membership
         timeout_ms = self._kernel.config.shutdown_timeout * 1000
         self._offset = self._replication.offset
         waits = self._lagging() or (options.hands_over and self._replication.peers)
-        if options.is_now or not timeout_ms or not waits or self._loading.is_active:
+        is_awaited = membership is not None and not membership.may_stop()
+        if options.is_now or not timeout_ms or not (waits or is_awaited) or self._loading.is_active:
             return self._finish()
         self._ends_ms = self._kernel.clock.now_ms + timeout_ms
-        self._kernel.log.notice("Waiting for replicas before shutting down.")
-        self._replication.ask_for_acks()
-        self._holds.pause(_PAUSE, PauseMode.WRITE, _FOREVER_MS)
+        self._consent_due_ms = self._kernel.clock.now_ms + _CONSENT_MS
+        if membership is not None:
+            membership.set_stopping(is_stopping=True)
+        if is_awaited:
+            self._kernel.log.notice("Telling the primary before shutting down.")
+        else:
+            self._kernel.log.notice("Waiting for replicas before shutting down.")
+            self._pause()
         return False
 
     def park(self, session: Session) -> bytes:
@@ -125,27 +144,47 @@ class Shutdown:
         if self._ends_ms is None:
             return
         is_time_left = self._kernel.clock.now_ms < self._ends_ms
-        if is_time_left and (self._lagging() or self._must_hand_over()):
+        if is_time_left and self._must_wait():
             return
         try:
             self._finish()
         except CommandError:
             self._give_up()
 
-    def _must_hand_over(self) -> bool:
-        """Whether a replica is about to take over."""
-        membership = self.membership
-        if not self._options.hands_over or membership is None:
-            return False
-        if self._is_handing_over:
-            if membership.is_needed():
+    def _must_wait(self) -> bool:
+        membership, now_ms = self.membership, self._kernel.clock.now_ms
+        if membership is None:
+            return bool(self._lagging())
+        if self._is_paused and self._replication.is_replica:
+            self._resume()
+        if self._options.hands_over and membership.is_needed():
+            if not self._is_paused and not self._replication.is_replica:
+                # It has been elected since the shutdown began.
+                self._pause()
+            peers = self._replication.peers
+            current = [peer for peer in peers if peer.acked_offset >= self._offset]
+            if membership.hand_over(current):
+                self._redirects_until_ms = now_ms + _REDIRECTS_MS
+                self._consent_due_ms = now_ms + _CONSENT_MS
                 return True
-            # Paused clients are redirected now, and the next tick ends the node.
-            self._options = evolve(self._options, hands_over=False)
-            self._holds.resume(_PAUSE)
-            return True
-        self._is_handing_over = membership.is_needed() and membership.ask_successor()
-        return self._is_handing_over
+        if self._is_paused:
+            return bool(self._lagging())
+        is_awaited = now_ms < self._consent_due_ms and not membership.may_stop()
+        return is_awaited or now_ms < self._redirects_until_ms
+
+    def _pause(self) -> None:
+        """Pause writes, and ask the replicas how much they have."""
+        if self._options.hands_over:
+            # Only an answer from now on counts: a replica that is stopping gives none, although it
+            # may stay connected while it saves its data.
+            self._replication.ask_for_acks()
+        self._offset, self._is_paused = self._replication.offset, True
+        self._replication.ask_for_acks()
+        self._holds.pause(_PAUSE, PauseMode.WRITE, _FOREVER_MS)
+
+    def _resume(self) -> None:
+        self._is_paused = False
+        self._holds.resume(_PAUSE)
 
     def abort(self) -> bool:
         """Abort the shutdown; False if there was none."""
@@ -156,7 +195,10 @@ class Shutdown:
         return True
 
     def _give_up(self) -> None:
-        self._stop_waiting()
+        self._ends_ms = None
+        self._resume()
+        if self.membership is not None:
+            self.membership.set_stopping(is_stopping=False)
         for session in list(self._waiting):
             self._clients.unpark(session, SHUTDOWN_FAILED)
 
@@ -175,7 +217,10 @@ class Shutdown:
                 "Errors trying to shut down the server. Check the logs for more information."
             )
             raise SHUTDOWN_FAILED
-        self._stop_waiting(keeps_pause=True)
+        self._ends_ms = None
+        # The process ends a moment later. Until then, neither clients nor a primary may add to the
+        # data that has just been saved, and a replica must not look like a successor.
+        self._holds.pause(_PAUSE, PauseMode.WRITE, _FOREVER_MS)
         self._process.stop(0)
         return True
 
@@ -192,8 +237,3 @@ class Shutdown:
         if count := len(replication.peers):
             in_sync = count - len(lagging)
             log.notice(f"{in_sync} of {count} replicas are in sync when shutting down.")
-
-    def _stop_waiting(self, *, keeps_pause: bool = False) -> None:
-        self._ends_ms = None
-        if not keeps_pause:
-            self._holds.resume(_PAUSE)

@@ -71,6 +71,9 @@ if TYPE_CHECKING:
 
 _PORT_MAX: Final = 65_535
 
+#: Writes wait while a primary hands over, so the shutdown is checked more often.
+_SHUTDOWN_TICK_S: Final = 0.01
+
 _PLAIN_CORE: Final = (
     "This server runs the plain core, which needs 3 to 6 times as much CPU as the compiled one, "
     "and 8 to 28 times in pipelines. Install a C compiler and then Clustrio again (in a clone: "
@@ -402,6 +405,8 @@ class Server:
         machine = self.machine
         while True:
             pause_s = 1 / max(1, self.config.hz)
+            if machine.parts[Shutdown].is_under_way:
+                pause_s = min(pause_s, _SHUTDOWN_TICK_S)
             deadline_ms = machine.clients.next_deadline_ms()
             if deadline_ms is not None:
                 left_s = (deadline_ms - machine.clock.ahead_ms) / 1000 - time()

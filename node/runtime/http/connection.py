@@ -21,7 +21,7 @@ from ...features.client_eviction import ClientEviction
 from ...http import requests
 from ...http.conversation import Conversation, RefusalError, Request, Response, encode_response
 from ...http.dispatch import HttpDispatch
-from ...http.health import maybe_problem
+from ...http.health import maybe_problem, maybe_unready
 from ...http.responses import (
     are_values,
     get_response,
@@ -31,6 +31,7 @@ from ...http.responses import (
     refusal_response,
 )
 from ...machine import Machine
+from ...replication.shutdown import Shutdown
 from ..clients.containment import ESSENTIAL, Task, serving
 from ..clients.link import Link
 from ..system.tls import TlsContexts
@@ -248,7 +249,7 @@ class HttpConnection:
         ):
             return self._refuse(self._refusal)
         if isinstance(operation, requests.Health):
-            return self._respond(session, health_response(self._maybe_problem()))
+            return self._respond(session, health_response(self._maybe_problem(operation)))
         replies = None
         if isinstance(operation, requests.Get) and caller.credentials == self._credentials:
             # Nearly all requests end here: the key is ours, and the node answers at once.
@@ -258,9 +259,11 @@ class HttpConnection:
         waiting = self._waiting = self._execute(session, operation, caller.credentials, replies)
         return self._advance(session, waiting, None)
 
-    def _maybe_problem(self) -> str | None:
+    def _maybe_problem(self, question: requests.Health) -> str | None:
         machine, cluster = self._machine, self._machine.cluster
         replication = machine.replication
+        if question.asks_ready:
+            return maybe_unready(machine.parts[Shutdown], machine.loading, replication, cluster)
         return maybe_problem(
             is_loading=machine.loading.is_active,
             is_cluster_down=cluster is not None and not cluster.view.is_healthy,

@@ -81,6 +81,14 @@ def test_a_new_primary_answers_nothing_before_its_term_has_begun(node: MemoryNod
     assert shard.end_pass() == (offset, 0)
 
 
+def test_a_primary_is_ready_when_its_term_has_begun(node: MemoryNode) -> None:
+    shard = shard_of(node)
+    assert "commits no writes" in str(shard.maybe_unready())
+    shard.on_written(node.machine.replication.offset)
+    assert shard.maybe_unready() is None
+    assert "not a member" in str(start()[1].maybe_unready())
+
+
 def test_a_node_that_leaves_remembers_in_which_terms_it_has_voted(node: MemoryNode) -> None:
     shard = shard_of(node)
     term = shard.promised

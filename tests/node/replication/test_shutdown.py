@@ -1,5 +1,8 @@
 """SHUTDOWN waits for replicas: until they have everything, for a while, or not at all."""
 
+from collections.abc import Sequence
+
+from clustrio.node.replication.primary import Peer
 from clustrio.node.replication.shutdown import Shutdown
 
 from ..harness import MemoryClient, MemoryNode
@@ -102,13 +105,20 @@ class _Shard:
 
     def __init__(self) -> None:
         self.serves, self.has_replica, self.asked = True, True, 0
+        self.is_stopping, self.is_awaited = False, False
 
     def is_needed(self) -> bool:
         return self.serves
 
-    def ask_successor(self) -> bool:
-        self.asked += 1
-        return self.has_replica
+    def set_stopping(self, *, is_stopping: bool) -> None:
+        self.is_stopping = is_stopping
+
+    def may_stop(self) -> bool:
+        return not self.is_awaited
+
+    def hand_over(self, current: Sequence[Peer]) -> bool:
+        self.asked = len(current)
+        return self.has_replica and bool(current)
 
 
 def test_a_replica_takes_over_before_the_end() -> None:
@@ -121,16 +131,45 @@ def test_a_replica_takes_over_before_the_end() -> None:
     writer.receive(("SET", "k", "w"))
     pass_time(node, 100)
     assert shard.asked == 0
+    # It has all data, but may have stopped to save it, and has not answered.
     replica.receive(("REPLCONF", "ACK", offset))
+    assert shard.asked == 0
+    replica.receive(("REPLCONF", "ACK", node.machine.replication.offset))
     pass_time(node, 100)
     assert (shard.asked, ends) == (1, [])
     shard.serves = False
-    pass_time(node, 100)
+    node.machine.replication.follow("127.0.0.1", 1)
+    pass_time(node, 10)
     # The paused client gets its answer before the node ends.
     assert ends == []
-    assert writer.machine.proceed(writer.session) == b"+OK\r\n"
+    assert writer.machine.proceed(writer.session).startswith(b"-READONLY")
     pass_time(node, 100)
     assert ends == [0]
+
+
+def test_a_member_waits_a_while_for_the_consent_of_its_primary() -> None:
+    node, _, ends = ending_node()
+    node.machine.replication.follow("127.0.0.1", 1)
+    shard = _Shard()
+    shard.serves, shard.is_awaited = False, True
+    node.machine.parts[Shutdown].join(shard)
+    node.connect().receive(("SHUTDOWN",))
+    # A pause would hold back the stream, which the primary still needs to have acknowledged.
+    assert (shard.is_stopping, node.clock.is_paused) == (True, False)
+    assert node.call("SHUTDOWN", "ABORT") == "OK"
+    assert not shard.is_stopping
+    node.connect().receive(("SHUTDOWN",))
+    pass_time(node, 1_900)
+    assert ends == []
+    pass_time(node, 100)
+    assert ends == [0]
+
+
+def test_no_write_is_acknowledged_after_the_final_snapshot() -> None:
+    node, _, ends = ending_node()
+    writer = node.connect()
+    node.connect().receive(("SHUTDOWN", "NOW"))
+    assert (ends, writer.receive(("SET", "k", "w"))) == ([0], b"")
 
 
 def test_without_a_successor_the_end_comes_at_once_or_not_at_all() -> None:
@@ -138,9 +177,9 @@ def test_without_a_successor_the_end_comes_at_once_or_not_at_all() -> None:
     shard = _Shard()
     shard.has_replica = False
     node.machine.parts[Shutdown].join(shard)
-    replica.receive(("REPLCONF", "ACK", node.machine.replication.offset))
     operator = node.connect()
     operator.receive(("SHUTDOWN", "FAILOVER", "SAFE"))
+    replica.receive(("REPLCONF", "ACK", node.machine.replication.offset))
     pass_time(node, 100)
     assert operator.take_pushed() == ["ERR Errors trying to SHUTDOWN. Check logs."]
     assert ends == []

@@ -1,15 +1,19 @@
 """HTTP connections of a node in memory: order, patience and rights."""
 
+import json
 import socket
 
 import pytest
 
+from clustrio.node.cluster.cluster import Cluster
 from clustrio.node.http.conversation import RefusalError
+from clustrio.node.replication.replica import LinkState
 from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.http.connection import HttpConnection
 
 from ..clustered import SilentBus, node_serving
 from ..harness import MemoryNode, unobserved_node
+from ..replication.attached import attach
 
 _VALUE = b"v" * 500_000
 _UNKNOWN = b"Authorization: Basic YW5uOm5v\r\n"  # ann:no
@@ -220,6 +224,46 @@ def test_a_client_that_is_not_admitted_learns_why() -> None:
     client.connection.disconnect(client.session)
     assert client.has_ended
     assert client.session.id not in client.node.machine.clients.sessions
+
+
+def _readiness(node: MemoryNode) -> str:
+    response = Client(node).send(_request().replace(b"/cache/k", b"/ready"))
+    reason: str = json.loads(response.partition(b"\r\n\r\n")[2]).get("reason", "")
+    assert response.startswith(b"HTTP/1.1 503 " if reason else b"HTTP/1.1 200 ")
+    return reason
+
+
+def test_a_single_server_is_ready_while_it_has_its_data() -> None:
+    node = MemoryNode()
+    assert _readiness(node) == ""
+    node.machine.loading.is_active = True
+    assert "loading" in _readiness(node)
+    node.machine.loading.is_active = False
+    replication = node.machine.replication
+    replication.follow("127.0.0.1", 1)
+    assert "not connected" in _readiness(node)
+    replication.on_link(LinkState.SYNC)
+    assert "copying" in _readiness(node)
+    replication.on_link(LinkState.CONNECTED)
+    assert _readiness(node) == ""
+
+
+def test_a_node_that_stops_is_not_ready() -> None:
+    node = MemoryNode()
+    attach(node)
+    node.call("SET", "k", "v")
+    node.connect().receive(("SHUTDOWN",))
+    assert "shutting down" in _readiness(node)
+
+
+def test_a_node_with_slots_is_ready_even_if_the_cluster_is_down() -> None:
+    node = node_serving([1])
+    node.call("CONFIG", "SET", "cluster-require-full-coverage", "yes")
+    node.machine.parts[Cluster].tick()
+    assert b"cluster_state:fail" in node.call("CLUSTER", "INFO")
+    assert _readiness(node) == ""
+    assert node.call("CLUSTER", "DELSLOTS", 1) == "OK"
+    assert "no shard with slots" in _readiness(node)
 
 
 @pytest.mark.parametrize(("refused", "status"), [(503, 200), (403, 403)])

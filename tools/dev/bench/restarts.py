@@ -1,0 +1,224 @@
+"""`python -m clustrio.tools.dev.bench.restarts`: what clients notice of a rolling restart.
+
+Six nodes with `shutdown-on-sigterm failover` get SIGTERM and are started again, each as soon as the
+last one answers `GET /ready` with 200. Meanwhile, clients write new keys and read them. In the end,
+all acknowledged writes are looked up. Exit code 1: a write was lost, or a client got an error.
+"""
+
+import argparse
+import json
+import sys
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, contextmanager
+from http.client import HTTPConnection
+from itertools import count
+from typing import Final
+
+from attrs import asdict, define, field
+
+from ....node.client.channel import Command, Reply
+from ....node.client.exchange import Done, Exchange, Send
+from ....node.client.topology import Topology
+from ....slots.hashing import key_slot
+from ...common.wire import Wire, connect
+from ...local.cluster import LocalCluster
+from ...local.node import Node
+from ...local.ports import reserve_port
+from ...local.server_process import CLUSTRIO
+from ...local.shape import HOST
+from ...local.views import wait_until
+from .failover import render
+
+_NODE_COUNT: Final = 6
+_CLIENT_COUNT: Final = 4
+_DEFAULT_TIMEOUT_MS: Final = 15_000
+_PATIENCE_S: Final = 60.0
+_VALUE_BYTES: Final = 1_000
+#: Each client uses a few slots of each shard.
+_TAG_COUNT: Final = 32
+PLAIN: Final[Mapping[str, str]] = {"shutdown-on-sigterm": "failover"}
+DURABLE: Final[Mapping[str, str]] = {**PLAIN, "appendonly": "yes", "cluster-durable": "yes"}
+
+
+@define
+class Result:
+    """What the clients have seen."""
+
+    writes: int = 0
+    lost: int = 0
+    #: Error replies other than redirects, such as CLUSTERDOWN.
+    errors: dict[str, int] = field(factory=dict)
+    #: From the first attempt to the acknowledgement.
+    longest_write_s: float = 0.0
+
+
+class Client:
+    """Follows redirects, repeats requests whose connection breaks, and hides no error reply."""
+
+    def __init__(self, cluster: LocalCluster) -> None:
+        self._topology = Topology([(HOST, node.port) for node in cluster.nodes])
+        self._wires: dict[int, Wire] = {}
+        self.acknowledged: list[str] = []
+        self.errors = Counter[str]()
+        self.longest_s = 0.0
+
+    def close(self) -> None:
+        for wire in self._wires.values():
+            wire.close()
+
+    def call(self, key: str, *commands: Command) -> list[Reply]:
+        """Run commands on the slot of a key, until none of them gets an error."""
+        ends_s = time.monotonic() + _PATIENCE_S
+        exchange = Exchange(self._topology, key_slot(key.encode()), *commands)
+        while isinstance(send := exchange.step, Send):
+            if time.monotonic() > ends_s:
+                raise TimeoutError(f"no node answers for {key}: {dict(self.errors)}")
+            time.sleep(send.pause_ms / 1000)
+            try:
+                replies = self._ask(send.address.port, send.commands)
+            except OSError:
+                if (wire := self._wires.pop(send.address.port, None)) is not None:
+                    wire.close()
+                exchange.failed(was_sent=True)
+                continue
+            texts = [str(reply) for reply in replies if isinstance(reply, Exception)]
+            self.errors.update(text for text in texts if not text.startswith("MOVED"))
+            exchange.answered(replies)
+        assert isinstance(exchange.step, Done)
+        return exchange.step.replies
+
+    def _ask(self, port: int, commands: Sequence[Command]) -> list[Reply]:
+        if port not in self._wires:
+            self._wires[port] = Wire(connect(HOST, port, _PATIENCE_S))
+        self._wires[port].send(*commands)
+        return [self._wires[port].read() for _ in commands]
+
+    def work(self, name: int, is_over: threading.Event, pause_s: float) -> None:
+        """Write new keys, and read them."""
+        for number in count():
+            key, began_s = f"{{{number % _TAG_COUNT}}}:{name}:{number}", time.monotonic()
+            if self.call(key, ["SET", key, key.ljust(_VALUE_BYTES)]) == [b"OK"]:
+                self.acknowledged.append(key)
+            self.longest_s = max(self.longest_s, time.monotonic() - began_s)
+            self.call(key, ["STRLEN", key])
+            if is_over.wait(pause_s):
+                return
+
+    def count_lost(self) -> int:
+        """How many acknowledged writes are missing."""
+        by_slot: dict[int, list[str]] = {}
+        for key in self.acknowledged:
+            by_slot.setdefault(key_slot(key.encode()), []).append(key)
+        found = [self.call(keys[0], ["EXISTS", *keys])[0] for keys in by_slot.values()]
+        return len(self.acknowledged) - sum(each for each in found if isinstance(each, int))
+
+
+def unreadiness(http_port: int) -> str:
+    """Why a node is not ready; empty if it is."""
+    with closing(HTTPConnection(HOST, http_port, timeout=_PATIENCE_S)) as connection:
+        connection.request("GET", "/ready")
+        response = connection.getresponse()
+        return "" if response.status == 200 else str(json.loads(response.read())["reason"])
+
+
+@contextmanager
+def _running(
+    options: Mapping[str, str], timeout_ms: int
+) -> Iterator[tuple[LocalCluster, Callable[[Node], None]]]:
+    """A cluster with default settings, and a function that waits until a node is ready."""
+    with ExitStack() as stack:
+        ports = [reserve_port() for _ in range(_NODE_COUNT)]
+        for port in ports:
+            stack.callback(port.release)
+        # LocalCluster would not pass directives that Redis lacks to a server with its own command.
+        words = [word for name, value in options.items() for word in (f"--{name}", value)]
+        servers = {
+            number: (*CLUSTRIO, *words, "--http-port", str(port.port))
+            for number, port in enumerate(ports)
+        }
+        cluster = LocalCluster(
+            server=servers,
+            relayed=False,
+            presets=False,
+            node_timeout_ms=timeout_ms,
+            options={"appendonly": options.get("appendonly", "no")},
+        )
+
+        def wait(node: Node) -> None:
+            port = ports[node.index].port
+            wait_until(f"{node} is ready", lambda: unreadiness(port), [node], _PATIENCE_S)
+
+        yield stack.enter_context(cluster), wait
+
+
+def restart_all(
+    options: Mapping[str, str],
+    *,
+    timeout_ms: int = _DEFAULT_TIMEOUT_MS,
+    pause_s: float = 0.0,
+    tell: Callable[[str], object] = len,
+) -> Result:
+    """Restart all nodes under load; `pause_s` is between the writes of each client."""
+    with _running(options, timeout_ms) as (cluster, wait), ExitStack() as stack:
+        for node in cluster.nodes:
+            wait(node)
+            for name, value in options.items():
+                assert node.items("CONFIG", "GET", name)[1] == value.encode(), name
+        clients = [stack.enter_context(closing(Client(cluster))) for _ in range(_CLIENT_COUNT)]
+        is_over = threading.Event()
+        with ThreadPoolExecutor(len(clients)) as pool:
+            jobs = [pool.submit(each.work, n, is_over, pause_s) for n, each in enumerate(clients)]
+            try:
+                for node in cluster.nodes:
+                    role = node.role
+                    wait(node.stop().restart())
+                    longest_s = max(client.longest_s for client in clients)
+                    tell(f"node {node.number} ({role}): longest write so far {longest_s:.3f} s")
+            finally:
+                is_over.set()
+        for job in jobs:
+            job.result()
+        return Result(
+            sum(len(client.acknowledged) for client in clients),
+            sum(client.count_lost() for client in clients),
+            dict(sum((client.errors for client in clients), Counter[str]())),
+            round(max(client.longest_s for client in clients), 3),
+        )
+
+
+def _tell(text: str) -> None:
+    print(text, file=sys.stderr, flush=True)
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(
+        prog="python -m clustrio.tools.dev.bench.restarts", description=__doc__
+    )
+    add = parser.add_argument
+    add("--quick", action="store_true", help="begin full synchronizations without the usual 5 s")
+    add("--only", choices=("plain", "durable"), help="one kind of shards")
+    add("--json", action="store_true", help="print all figures as JSON")
+    options = parser.parse_args(arguments)
+    extra = {"repl-diskless-sync-delay": "0"} if options.quick else {}
+    results = {
+        name: restart_all({**directives, **extra}, tell=_tell)
+        for name, directives in (("plain", PLAIN), ("durable", DURABLE))
+        if options.only in (None, name)
+    }
+    if options.json:
+        print(json.dumps({name: asdict(result) for name, result in results.items()}, indent=2))
+    else:
+        rows = [("shards", "writes", "lost", "longest write", "errors")]
+        for name, each in results.items():
+            longest, errors = f"{each.longest_write_s:.3f} s", str(each.errors or "none")
+            rows.append((name, str(each.writes), str(each.lost), longest, errors))
+        print(render(rows, is_markdown=False))
+    return int(any(result.lost or result.errors for result in results.values()))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
