@@ -41,7 +41,11 @@ class Topology:
         #: Whom to ask, best first.
         self._nodes = [Address(*seed) for seed in dict.fromkeys(seeds)]
         self._seeds = tuple(self._nodes)
-        self._owners: dict[int, Address] = {}
+        #: By slot, as of the last `learn`; what has changed since is kept apart, because each
+        #: waiting request reports a failure and a redirect many times a second during a failover.
+        self._owners: list[Address | None] = [None] * SLOT_COUNT
+        self._moved: dict[int, Address] = {}
+        self._avoided: set[Address] = set()
         #: As in the last CLUSTER SLOTS, whether they answer or not.
         self._rows: list[tuple[range, list[Address]]] = []
         #: A redirect has shown that the map is wrong; CLUSTER SLOTS would correct all of it.
@@ -49,7 +53,12 @@ class Topology:
 
     def owner(self, slot: int | None) -> Address:
         """Where to send a command; None if it has no key."""
-        return self._nodes[0] if slot is None else self._owners.get(slot, self._nodes[0])
+        if slot is None:
+            return self._nodes[0]
+        if slot in self._moved:
+            return self._moved[slot]
+        owner = self._owners[slot] if slot < SLOT_COUNT else None
+        return self._nodes[0] if owner is None or owner in self._avoided else owner
 
     def nodes(self, slot: int) -> list[Address]:
         """The primary and the replicas of a slot; empty before `learn`."""
@@ -65,7 +74,9 @@ class Topology:
 
     def moved(self, slot: int, address: Address) -> None:
         """Take in a MOVED."""
-        self._owners[slot] = address
+        self._moved[slot] = address
+        if slot < SLOT_COUNT:
+            self._owners[slot] = None
         if address not in self._nodes:
             self._nodes.append(address)
         self.is_outdated = True
@@ -76,7 +87,9 @@ class Topology:
         rows = list(nodes_untrusted(reply, host))
         if rows:
             self._rows = rows
-            self._owners = {slot: nodes[0] for slots, nodes in rows for slot in slots}
+            self._owners, self._moved, self._avoided = [None] * SLOT_COUNT, {}, set()
+            for slots, nodes in rows:
+                self._owners[slots.start : slots.stop] = [nodes[0]] * len(slots)
             # The seeds remain: they may come back when all the others are gone. Replicas come last,
             # for the time after their primaries.
             primaries = [nodes[0] for _, nodes in rows]
@@ -85,7 +98,8 @@ class Topology:
 
     def avoid(self, address: Address) -> None:
         """Prefer the other nodes to one that does not answer or has lost its cluster."""
-        self._owners = {slot: owner for slot, owner in self._owners.items() if owner != address}
+        self._moved = {slot: owner for slot, owner in self._moved.items() if owner != address}
+        self._avoided.add(address)
         if address in self._nodes:
             self._nodes.remove(address)
             self._nodes.append(address)
