@@ -106,6 +106,7 @@ class LocalCluster:
         direct_clients: bool = False,
         reports: bool = False,
         options: Mapping[str, str] | None = None,
+        options_of: Callable[[Node], Mapping[str, str]] = lambda node: {},
         presets: bool = True,
         start_timeout_s: float = 60.0,
         on_look: Callable[[SeenCluster, int], None] | None = None,
@@ -123,6 +124,7 @@ class LocalCluster:
         relayed: links can be cut and slowed; with `direct_clients`, only those between nodes.
         reports: nodes report the decisions of their gossip cores (see `observe/reports.py`).
         options: directives of redis.conf for every node.
+        options_of: more directives for a node, such as its `http-port`; asked at each start.
         presets: nodes take no snapshots, copy without delay and allow DEBUG; else, the defaults.
         on_look: gets the state of each node while they start, and their number.
         """
@@ -147,6 +149,7 @@ class LocalCluster:
         #: The events reported by the nodes; None if they are not enabled.
         self.reports: ReportSocket | None = None
         self._options, self._presets = _checked(options or {}), presets
+        self._options_of = options_of
         self._start_timeout_s = start_timeout_s
         self._on_look = on_look
         self._stack = contextlib.ExitStack()
@@ -248,7 +251,7 @@ class LocalCluster:
                 node_options(
                     plan,
                     self.node_timeout_ms,
-                    self._options,
+                    (*self._options, *with_place(self._options_of(node))),
                     keeps_data=not self.folder.is_ours,
                     presets=self._presets,
                 ),
@@ -257,7 +260,7 @@ class LocalCluster:
                 plan.index in self._full_disks,
                 "" if self.reports is None else self.reports.path,
             )
-            for plan in (self._plans[node.index] for node in nodes)
+            for node, plan in ((node, self._plans[node.index]) for node in nodes)
         ]
         self.engine.start(launches)
         for node in nodes:

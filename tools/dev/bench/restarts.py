@@ -28,12 +28,10 @@ from ...common.wire import Wire, connect
 from ...local.cluster import LocalCluster
 from ...local.node import Node
 from ...local.ports import reserve_port
-from ...local.server_process import CLUSTRIO
 from ...local.shape import HOST
 from ...local.views import wait_until
 from .failover import render
 
-_NODE_COUNT: Final = 6
 _CLIENT_COUNT: Final = 4
 _DEFAULT_TIMEOUT_MS: Final = 15_000
 _PATIENCE_S: Final = 60.0
@@ -131,27 +129,26 @@ def _running(
 ) -> Iterator[tuple[LocalCluster, Callable[[Node], None]]]:
     """A cluster with default settings, and a function that waits until a node is ready."""
     with ExitStack() as stack:
-        ports = [reserve_port() for _ in range(_NODE_COUNT)]
-        for port in ports:
-            stack.callback(port.release)
-        # LocalCluster would not pass directives that Redis lacks to a server with its own command.
-        words = [word for name, value in options.items() for word in (f"--{name}", value)]
-        servers = {
-            number: (*CLUSTRIO, *words, "--http-port", str(port.port))
-            for number, port in enumerate(ports)
-        }
+        ports: dict[Node, int] = {}
+
+        def http_option(node: Node) -> Mapping[str, str]:
+            if node not in ports:
+                reserved = reserve_port()
+                stack.callback(reserved.release)
+                ports[node] = reserved.port
+            return {"http-port": str(ports[node])}
+
+        def wait(node: Node) -> None:
+            wait_until(f"{node} is ready", lambda: unreadiness(ports[node]), [node], _PATIENCE_S)
+
         cluster = LocalCluster(
-            server=servers,
+            mode="processes",
             relayed=False,
             presets=False,
             node_timeout_ms=timeout_ms,
-            options={"appendonly": options.get("appendonly", "no")},
+            options=options,
+            options_of=http_option,
         )
-
-        def wait(node: Node) -> None:
-            port = ports[node.index].port
-            wait_until(f"{node} is ready", lambda: unreadiness(port), [node], _PATIENCE_S)
-
         yield stack.enter_context(cluster), wait
 
 
@@ -159,15 +156,14 @@ def restart_all(
     options: Mapping[str, str],
     *,
     timeout_ms: int = _DEFAULT_TIMEOUT_MS,
+    down_s: float = 1.0,
     pause_s: float = 0.0,
     tell: Callable[[str], object] = len,
 ) -> Result:
-    """Restart all nodes under load; `pause_s` is between the writes of each client."""
+    """Restart all nodes, each after `down_s`; `pause_s` is between the writes of a client."""
     with _running(options, timeout_ms) as (cluster, wait), ExitStack() as stack:
         for node in cluster.nodes:
             wait(node)
-            for name, value in options.items():
-                assert node.items("CONFIG", "GET", name)[1] == value.encode(), name
         clients = [stack.enter_context(closing(Client(cluster))) for _ in range(_CLIENT_COUNT)]
         is_over = threading.Event()
         with ThreadPoolExecutor(len(clients)) as pool:
@@ -175,7 +171,9 @@ def restart_all(
             try:
                 for node in cluster.nodes:
                     role = node.role
-                    wait(node.stop().restart())
+                    node.stop()
+                    time.sleep(down_s)
+                    wait(node.restart())
                     longest_s = max(client.longest_s for client in clients)
                     tell(f"node {node.number} ({role}): longest write so far {longest_s:.3f} s")
             finally:
