@@ -143,21 +143,18 @@ class LocalCluster:
         self.nodes: list[Node] = []
         self._is_formed, self._port = formed, port
         self._wanted_folder, self._is_fresh = None if folder is None else Path(folder), fresh
-        self._relayed = relayed
-        self._serves_directly = direct_clients or not relayed
+        self._relayed, self._serves_directly = relayed, direct_clients or not relayed
         self._wants_reports = reports
         #: The events reported by the nodes; None if they are not enabled.
         self.reports: ReportSocket | None = None
         self._options, self._presets = _checked(options or {}), presets
-        self._options_of = options_of
+        self._options_of, self._on_look = options_of, on_look
         self._start_timeout_s = start_timeout_s
-        self._on_look = on_look
         self._stack = contextlib.ExitStack()
         self._plans: list[NodePlan] = []
         self._engine: Engine | None = None
         self._relay: Relay | None = None
-        self._is_altered = False
-        self.done = []
+        self._is_altered, self.done = False, []
         self._full_disks: set[int] = set()
         self._starts = 0
         self._lock = threading.RLock()
