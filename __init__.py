@@ -49,7 +49,7 @@ if TYPE_CHECKING:
     from .tools.local.sentinel import LocalSentinel as LocalSentinel
     from .tools.local.single import Server as Server
 
-#: Without what needs an extra, or `import *` would fail where that is not installed.
+#: Few names, since `import *` loads all of them, and some need Django or Flask.
 __all__ = ["LocalCluster", "LocalSentinel", "Server", "__version__"]
 _NAMES = {
     "clustrio.node.version": ("__version__",),
@@ -79,14 +79,7 @@ def __getattr__(name: str) -> object:
     if name in _MODULES:
         from importlib import import_module
 
-        try:
-            return getattr(import_module(_MODULES[name]), name)
-        except ModuleNotFoundError as failure:
-            if failure.name not in ("anyio", "msgspec"):
-                raise
-            raise ImportError(
-                f"clustrio.{name} needs {failure.name}: install Clustrio with its extra 'cache'"
-            ) from None
+        return getattr(import_module(_MODULES[name]), name)
     raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
 

@@ -1,6 +1,6 @@
-"""redis-py, the client library of most Python programs: used where it is installed.
+"""redis-py, the client library of most Python programs: imported when a client is wanted.
 
-The package does not depend on it, since servers and commands do without.
+Servers and commands do without it, so they also run where it has been removed.
 """
 
 from collections.abc import Callable

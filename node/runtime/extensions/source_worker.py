@@ -201,10 +201,8 @@ def finisher(stack: ExitStack, sources: Sequence[Source]) -> Finish:
     """Runs coroutines in one event loop of asyncio, which database libraries need."""
     if not any(each.is_async for each in sources):
         return lambda result: result
-    try:
-        from anyio.from_thread import start_blocking_portal
-    except ImportError:
-        sys.exit("sources with `async def` need anyio: install clustrio[cache]")
+    from anyio.from_thread import start_blocking_portal
+
     portal = stack.enter_context(start_blocking_portal("asyncio"))
 
     def finish(result: Any) -> Any:
