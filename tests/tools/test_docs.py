@@ -2,20 +2,26 @@
 
 import re
 import tomllib
+from collections import defaultdict
 from pathlib import Path
 
 import pytest
 
+import clustrio
+from clustrio.tools.cli.declarations import title
 from clustrio.tools.dev import ROOT
 from clustrio.tools.dev.docs import classes, commands
 from clustrio.tools.dev.docs.__main__ import write_pages
 from clustrio.tools.dev.docs.collect import as_list
+from clustrio.tools.dev.docs.examples import read_examples, transcript
+
+from ..support.servers import start_clustrio
 
 
 @pytest.mark.slow
 def test_each_page_in_the_navigation_exists(tmp_path: Path) -> None:
     """Links from page to page are checked, too: a dead one ends the program."""
-    write_pages(tmp_path)
+    write_pages(tmp_path, defaultdict(str))
     text = (ROOT / "docs" / "zensical.toml").read_text(encoding="utf-8")
     tomllib.loads(text)
     pages = re.findall(r"""= "([^"]+\.md)\"""", text)
@@ -24,9 +30,38 @@ def test_each_page_in_the_navigation_exists(tmp_path: Path) -> None:
 
 
 def test_the_reference_says_what_a_command_does() -> None:
-    text = dict(commands.pages())["string"]
+    text = dict(commands.pages(defaultdict(str, GET="(its example)")))["string"]
     assert "## GETEX\n\n`GETEX key [" in text
-    assert "\n\nReturns the string value of a key.\n" in text
+    assert "\n\nReturns the string value of a key.\n\n(its example)\n" in text
+
+
+def test_each_command_has_one_example() -> None:
+    """A new command needs a line in tools/dev/docs/examples.txt."""
+    titles = [title(spec) for specs in commands.documented().values() for spec in specs]
+    assert sorted(example.name for example in read_examples()) == sorted(titles)
+
+
+@pytest.mark.slow
+def test_an_example_shows_real_replies_and_no_unexpected_error() -> None:
+    with start_clustrio() as server:
+        variables = {"$port1": str(server.port)}
+        steps = ["RPUSH jobs a", "LRANGE jobs 0 0", "@other ECHO $reply.1", "! INCR jobs"]
+        assert transcript(steps, variables).splitlines()[1:-2] == [
+            *("> RPUSH jobs a", "(integer) 1", "> LRANGE jobs 0 0", '1) "a"'),
+            *("another client> ECHO a", '"a"', "> INCR jobs"),
+        ]
+        for wrong in ("GET", "! GET jobs"):
+            with pytest.raises(SystemExit, match="unexpected reply"):
+                transcript([wrong], variables)
+
+
+def test_the_page_of_errors_explains_errors_that_exist() -> None:
+    text = (ROOT / "docs/pages/reference/errors.md").read_text(encoding="utf-8")
+    names = {word for line in re.findall("^### (.*)", text, re.M) for word in line.split(", ")}
+    exceptions = {name for name in names if name.endswith("Error")}
+    assert exceptions - set(dir(clustrio)) == set()
+    source = "".join(path.read_text("utf-8") for path in (ROOT / "node").rglob("*.py"))
+    assert [name for name in names - exceptions if name not in source] == []
 
 
 def test_the_reference_of_extensions_leaves_out_what_only_nodes_call() -> None:

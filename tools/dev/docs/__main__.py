@@ -9,7 +9,7 @@ import re
 import shutil
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from itertools import chain
 from pathlib import Path
 from typing import Final
@@ -20,21 +20,22 @@ from ..browser import CHROMIUM
 from . import classes, commands
 from .check import dead_links, pages_of, visit
 from .collect import collect, collect_sources
+from .examples import transcripts
 from .reference import directives, shell
 from .scenes import runs
 
 _SITE: Final = ROOT / "build" / "site"
 
 
-def write_pages(folder: Path) -> None:
-    """Write everything that the site is made of."""
+def write_pages(folder: Path, examples: Mapping[str, str]) -> None:
+    """Write everything that the site is made of; `examples` are those of the commands."""
     pages = folder / "docs"
     collect(pages)
     (pages / "assets" / "runs.js").write_text(runs(), encoding="utf-8")
     # The help of a command is as wide as the terminal.
     os.environ["COLUMNS"] = "80"
     reference = {"directives": directives(), "shell": shell(), **dict(classes.pages())}
-    reference |= {f"commands/{name}": text for name, text in commands.pages()}
+    reference |= {f"commands/{name}": text for name, text in commands.pages(examples)}
     for name, text in reference.items():
         path = pages / "reference" / f"{name}.md"
         path.parent.mkdir(parents=True, exist_ok=True)
@@ -47,7 +48,7 @@ def write_pages(folder: Path) -> None:
 
 def build_pages(folder: Path) -> Path:
     """Build the site without the simulator; returns where in the folder it is."""
-    write_pages(folder)
+    write_pages(folder, transcripts())
     command = [sys.executable, "-m", "zensical", "build", "--clean", "--strict", "--config-file"]
     if subprocess.run([*command, folder / "zensical.toml"], check=False).returncode:
         raise SystemExit("the site cannot be built")

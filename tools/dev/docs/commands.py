@@ -1,7 +1,7 @@
 """The reference of all commands, from their declarations: a page for each group."""
 
 import inspect
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from ....node.commands import load_families
@@ -33,19 +33,26 @@ GROUPS: Final[Mapping[str, str]] = {
 _REDIS: Final = 7
 
 
-def pages() -> Iterator[tuple[str, str]]:
-    """The name and the text of each page."""
+def documented() -> Mapping[str, Sequence[CommandSpec]]:
+    """The commands and subcommands of each group."""
     load_families()
     groups: dict[str, list[CommandSpec]] = {name: [] for name in GROUPS}
     for spec in declared().values():
         members = [child for child in spec.subcommands.values() if child.name != "HELP"]
         groups[spec.group] += members or [spec]
-    for name, specs in groups.items():
-        entries = "\n".join(_entry(spec) for spec in sorted(specs, key=title))
+    return groups
+
+
+def pages(examples: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """The name and the text of each page; `examples` has one for the title of each command."""
+    for name, specs in documented().items():
+        entries = "\n".join(
+            _entry(each, examples[title(each)]) for each in sorted(specs, key=title)
+        )
         yield name, f"# {GROUPS[name]}\n\n{entries}"
 
 
-def _entry(spec: CommandSpec) -> str:
+def _entry(spec: CommandSpec, example: str) -> str:
     _, _, details = inspect.cleandoc(spec.function.__doc__ or "").partition("\n")
     # The syntax may wrap, since that of some commands is longer than any line.
     parts = [
@@ -57,6 +64,7 @@ def _entry(spec: CommandSpec) -> str:
     if spec.deprecated:
         version, successor = spec.deprecated
         parts.append(f"Deprecated since {version}: use {successor}.")
+    parts.append(example)
     categories = " ".join(f"`@{name}`" for name in spec.categories)
     parts.append(f"{safe(spec.complexity)} · {_origin(spec)} · {categories}\n{{.facts}}")
     return "\n\n".join(filter(None, parts)) + "\n"

@@ -1,0 +1,181 @@
+"""Runs the examples of `examples.txt` on real nodes, so the reference shows real replies.
+
+* A line is the example of its first command. ` ; ` separates commands.
+* Commands before ` | ` prepare it. A line that ends with `|` prepares the rest of its paragraph.
+* A command goes to node 1. `@2` in front of it names another node, and `@other` another client.
+* `!` in front of a command expects an error; any other error ends the program. `&` leaves its
+  client waiting.
+* `$reply` is the previous reply, `$reply.2` its second element, `$port2` the port of node 2, and
+  `$id2` its node ID.
+* `NAME # Why.` stands for an example that cannot be shown.
+* Each example begins with new connections and without data. Other changes stay.
+"""
+
+import contextlib
+import re
+import socket
+import tempfile
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+from attrs import frozen
+
+from ....node.client.replies import ReplyReader, TypedReply
+from ...cli.declarations import find, title
+from ...cli.replies import pretty, quoted, raw, text_of
+from ...local.cluster import LocalCluster
+from ...local.server_process import CLUSTRIO, ServerProcess
+from ...local.shape import HOST
+
+_FILE: Final = Path(__file__).with_name("examples.txt")
+_STEP: Final = re.compile(r"(?:@(?P<client>\w+) )?(?:(?P<mark>[!&]) )?(?P<command>.+)")
+_VARIABLE: Final = re.compile(r"\$(?:reply(?:\.\d)*|(?:port|id)\d)")
+#: Longer replies, and longer lines of replies, are cut. The site wraps what is left.
+_LINES_MAX: Final = 14
+_COLUMNS_MAX: Final = 160
+_TIMEOUT_S: Final = 120.0
+
+
+@frozen
+class Example:
+    """A line of the file: where it runs, and its commands or why it has none."""
+
+    name: str
+    section: str
+    steps: Sequence[str]
+    excuse: str
+
+
+def read_examples() -> Iterator[Example]:
+    """The examples, in the order in which they run."""
+    section, shared = "", ""
+    for line in _FILE.read_text(encoding="utf-8").splitlines():
+        if not line:
+            shared = ""
+        elif line.startswith("["):
+            section = line.strip("[]")
+        elif line.endswith(" |"):
+            shared = line.removesuffix(" |")
+        elif not line.startswith("#"):
+            commands, _, excuse = line.partition(" # ")
+            own, _, shown = commands.rpartition(" | ")
+            spec, _ = find(_parts(shown)["command"].split())
+            if spec is None:
+                raise SystemExit(f"{_FILE.name}: there is no such command: {shown}")
+            steps = " ; ".join(filter(None, (shared, own, shown))).split(" ; ")
+            yield Example(title(spec), section, [] if excuse else steps, excuse)
+
+
+def _parts(step: str) -> re.Match[str]:
+    found = _STEP.fullmatch(step)
+    assert found is not None
+    return found
+
+
+def transcripts() -> Mapping[str, str]:
+    """For each command, its example with the replies, in Markdown."""
+    examples = list(read_examples())
+    texts = {}
+    for section, start in (("servers", _servers), ("cluster", _cluster)):
+        with start() as variables:
+            for example in (each for each in examples if each.section == section):
+                texts[example.name] = example.excuse or transcript(example.steps, variables)
+    return texts
+
+
+@contextlib.contextmanager
+def _servers() -> Iterator[Mapping[str, str]]:
+    with tempfile.TemporaryDirectory() as folder:
+        users, configuration = Path(folder, "users.acl"), Path(folder, "redis.conf")
+        users.touch()
+        configuration.write_text(f'aclfile "{users}"\nrepl-diskless-sync-delay 0\n')
+        with (
+            ServerProcess((*CLUSTRIO, str(configuration))) as first,
+            ServerProcess(CLUSTRIO, ("--appendonly", "yes", "--appendfsync", "always")) as second,
+        ):
+            yield {"$port1": str(first.port), "$port2": str(second.port)}
+
+
+@contextlib.contextmanager
+def _cluster() -> Iterator[Mapping[str, str]]:
+    with LocalCluster(2, 1, node_timeout_ms=60_000, relayed=False) as cluster:
+        ports = {f"$port{node.number}": str(node.port) for node in cluster}
+        yield ports | {f"$id{node.number}": node.node_id for node in cluster}
+
+
+def transcript(steps: Sequence[str], variables: Mapping[str, str]) -> str:
+    """Run commands, and return a block of code that shows them with their replies."""
+    lines = []
+    reply = TypedReply(b"_", None)
+    with contextlib.ExitStack() as stack:
+
+        @cache
+        def client(name: str) -> _Client:
+            port = variables[f"$port{name if name.isdigit() else 1}"]
+            return stack.enter_context(contextlib.closing(_Client(int(port))))
+
+        client("1").clear()
+        for step in map(_parts, steps):
+            name, command = step["client"] or "1", _filled(step["command"], reply, variables)
+            prompt = {"1": "", "other": "another client"}.get(name, f"node {name}")
+            lines.append(f"{prompt}> {command}")
+            client(name).send(command)
+            if step["mark"] == "&":
+                lines.append("(waits)")
+            elif client(name).is_closed():
+                if not command.startswith("SHUTDOWN"):
+                    raise SystemExit(f"{_FILE.name}: {command}: the connection was closed")
+                lines.append("(the server closes the connection)")
+            else:
+                reply = client(name).read()
+                if reply.is_error != (step["mark"] == "!"):
+                    raise SystemExit(f"{_FILE.name}: {command}: unexpected reply {pretty(reply)}")
+                lines += _shown(reply)
+    return "\n".join(["```{.text .replies}", *lines, "```"])
+
+
+def _filled(command: str, reply: TypedReply, variables: Mapping[str, str]) -> str:
+    def value(found: re.Match[str]) -> str:
+        name, *places = found[0].split(".")
+        if name != "$reply":
+            return variables[name]
+        part = reply
+        for place in places:
+            part = part.items[int(place) - 1]
+        return text_of(part) if re.fullmatch(rb"[\w:]+", raw(part)) else quoted(raw(part))
+
+    return _VARIABLE.sub(value, command)
+
+
+def _shown(reply: TypedReply) -> list[str]:
+    is_text = reply.kind == b"$" and raw(reply).endswith(b"\n") and raw(reply).isascii()
+    lines = (text_of(reply).strip() if is_text else pretty(reply)).splitlines()
+    if len(lines) > _LINES_MAX:
+        lines[_LINES_MAX - 1 :] = ["..."]
+    return [each if len(each) <= _COLUMNS_MAX else f"{each[:_COLUMNS_MAX]}..." for each in lines]
+
+
+class _Client:
+    """A connection that neither follows redirects nor connects again."""
+
+    def __init__(self, port: int) -> None:
+        self._socket = socket.create_connection((HOST, port), _TIMEOUT_S)
+        self.read = ReplyReader(receive=lambda: self._socket.recv(65536)).read
+
+    def send(self, command: str) -> None:
+        self._socket.sendall(f"{command}\r\n".encode())
+
+    def is_closed(self) -> bool:
+        """Wait for a reply or for the end of the connection, and say which it is."""
+        return not self._socket.recv(1, socket.MSG_PEEK)
+
+    def clear(self) -> None:
+        # A server that has become a replica refuses both, and gets no more examples with data.
+        for command in ("FLUSHALL", "FUNCTION FLUSH"):
+            self.send(command)
+            self.read()
+
+    def close(self) -> None:
+        self._socket.close()
