@@ -1,4 +1,4 @@
-"""Clustrio: a Redis Cluster that you can pip install.
+"""A Redis-compatible server and cluster that you install with pip.
 
     import clustrio
 

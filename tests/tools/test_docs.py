@@ -71,6 +71,12 @@ def test_the_reference_of_extensions_leaves_out_what_only_nodes_call() -> None:
     assert '"!^beside$"' not in text
 
 
+def test_there_is_one_slogan() -> None:
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
+    for name in ("README.md", "__init__.py", "docs/zensical.toml", "docs/overrides/home.html"):
+        assert project["description"] in (ROOT / name).read_text(encoding="utf-8"), name
+
+
 def test_parameters_become_a_list() -> None:
     docstring = """Stores a value.
 

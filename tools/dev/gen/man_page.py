@@ -23,7 +23,7 @@ clustrio \- run, break, inspect and repair Redis clusters
 .I subcommand
 [options]
 .SH DESCRIPTION
-Clustrio is a distributed cache that speaks the protocols of Redis Cluster.
+Clustrio is a Redis-compatible server and cluster.
 This command runs clusters on this machine, and works with any cluster of Redis, Valkey or Clustrio
 nodes.
 The server itself is

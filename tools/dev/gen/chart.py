@@ -1,0 +1,116 @@
+"""Draws the chart of the first page from the figures that the page of benchmarks records."""
+
+import re
+import sys
+from collections.abc import Iterator, Mapping
+from typing import Final
+
+from .. import ROOT
+from . import write_or_check
+
+_FOLDER: Final = ROOT / "tools" / "dev" / "bench"
+#: For each part: its title, its unit, and its bars. A bar has a label, the name of a row of a table
+#: with the columns "the best other" and "Clustrio", and its place among the figures of that row.
+#: Commands that are slower than elsewhere belong here, too.
+_PARTS: Final = (
+    (
+        "CPU for a request",
+        "µs",
+        (
+            ("GET", "SET, GET, without pipelines", 1),
+            ("SET", "SET, GET, without pipelines", 0),
+            ("GET, pipelined", "SET, GET, INCR", 1),
+            ("SET, pipelined", "SET, GET, INCR", 0),
+            ("ZADD, pipelined", "HSET, SADD, ZADD", 2),
+            ("a Lua script", "EVALSHA of a token bucket, alone", 0),
+            ("WATCH to EXEC", "WATCH, MULTI, SET, EXEC", 0),
+        ),
+    ),
+    (
+        "Memory",
+        "bytes",
+        (
+            ("a key of 64 bytes", "a key with a value of 64 bytes", 0),
+            ("a field of a hash", "a member of a large hash, set, sorted set", 0),
+        ),
+    ),
+)
+_WIDTH: Final = 560
+_MARGIN: Final = 16
+_BARS_LEFT: Final = 152
+_BARS_WIDTH: Final = 250
+_ROW_HEIGHT: Final = 24
+_STYLE: Final = """<style>
+svg { --ink: #1b1c20; --quiet: #5f6169; --paper: #fbfaf6 }
+@media (prefers-color-scheme: dark) { svg { --ink: #eeece6; --quiet: #a3a4ab; --paper: #131417 } }
+text { font: 15px Inter, system-ui, sans-serif; fill: var(--ink) }
+.title { font-weight: 700 } .quiet { fill: var(--quiet) } .end { text-anchor: end }
+.paper { fill: var(--paper) } .bar { fill: #297cef } line { stroke: var(--ink) }
+</style>"""
+
+
+def recorded(page: str) -> Mapping[str, list[tuple[float, float]]]:
+    """For each row of the tables that compare: the figures of the best other server, and ours."""
+    rows = {}
+    for table in re.findall(r"\| the best other \| Clustrio \|.*\n.*\n((?:\|.*\n)+)", page):
+        for line in table.splitlines():
+            name, *cells = (cell.strip() for cell in line.strip("|").split("|"))
+            other, own = (
+                [float(n.replace(",", "")) for n in cell.split(", ")] for cell in cells[:2]
+            )
+            rows[name] = list(zip(other, own, strict=True))
+    return rows
+
+
+def chart(page: str) -> str:
+    """The picture: each bar is our figure divided by that of the best other server."""
+    rows = recorded(page)
+    parts = [
+        (title, unit, [(label, *rows[row][place]) for label, row, place in bars])
+        for title, unit, bars in _PARTS
+    ]
+    scale = _BARS_WIDTH / max(own / other for _, _, bars in parts for _, other, own in bars)
+    shapes: list[str] = []
+    top = _MARGIN
+    for title, unit, bars in parts:
+        shapes += _part(title, unit, bars, top, scale)
+        top += (len(bars) + 1) * _ROW_HEIGHT + _MARGIN
+    legend = "The line is the best of Redis and Valkey. Shorter is better."
+    height = top + _ROW_HEIGHT + _MARGIN // 2
+    lines = [
+        f'<svg xmlns="http://www.w3.org/2000/svg" width="{_WIDTH}" height="{height}" '
+        f'viewBox="0 0 {_WIDTH} {height}" role="img" aria-label="CPU and memory. {legend}">',
+        _STYLE,
+        f'<rect class="paper" width="{_WIDTH}" height="{height}" rx="12"/>',
+        *shapes,
+        _text("quiet", _MARGIN, top - _MARGIN // 4, legend),
+        "</svg>\n",
+    ]
+    return "\n".join(lines)
+
+
+def _part(
+    title: str, unit: str, bars: list[tuple[str, float, float]], top: int, scale: float
+) -> Iterator[str]:
+    ours, theirs = _WIDTH - 90, _WIDTH - _MARGIN
+    yield _text("title", _MARGIN, top, f"{title}, in {unit}")
+    yield _text("end", ours, top, "Clustrio")
+    yield _text("quiet end", theirs, top, "others")
+    for number, (label, other, own) in enumerate(bars, 1):
+        y = top + number * _ROW_HEIGHT
+        width = scale * own / other
+        yield _text("label", _MARGIN, y, label)
+        yield f'<rect class="bar" x="{_BARS_LEFT}" y="{y + 4}" width="{width:.0f}" height="14"/>'
+        yield _text("end", ours, y, f"{own:g}")
+        yield _text("quiet end", theirs, y, f"{other:g}")
+    x, end = round(_BARS_LEFT + scale), top + (len(bars) + 1) * _ROW_HEIGHT
+    yield f'<line x1="{x}" x2="{x}" y1="{top + _ROW_HEIGHT}" y2="{end}"/>'
+
+
+def _text(classes: str, x: int, top: int, words: str) -> str:
+    return f'<text class="{classes}" x="{x}" y="{top + 16}">{words}</text>'
+
+
+if __name__ == "__main__":
+    picture = chart((_FOLDER / "README.md").read_text(encoding="utf-8"))
+    sys.exit(write_or_check(_FOLDER / "chart.svg", picture, sys.argv[1:], __spec__.name))
