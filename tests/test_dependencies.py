@@ -92,7 +92,7 @@ def test_what_the_first_page_installs_runs_every_tutorial() -> None:
     for page in pages:
         text = page.read_text()
         added = names_of(" ".join(re.findall(r"uv add (?:--dev )?([^`\n]*)", text)).split())
-        own = set(re.findall(r"^# (\w+)\.py$", text, re.MULTILINE))
+        own = set(re.findall(r"^# (\w+)[\w/]*\.py$", text, re.MULTILINE))
         code = "".join(each.code for each in blocks_of("", text) if each.language == "python")
         modules = set(re.findall(r"^ *(?:from|import) (\w+)", code, re.MULTILINE))
         for module in modules - own - sys.stdlib_module_names - {"clustrio"}:

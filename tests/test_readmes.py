@@ -11,6 +11,10 @@ The word after the opening fence says how:
 * `text`, or no word: output and diagrams, not run
 
 `<!-- not run: REASON -->` above a block leaves it out.
+
+A page of the site whose Python blocks begin with the name of a file (`# shop.py`) is a project. All
+these files are written into one folder, its `console` blocks run there, and each command must print
+what the page shows below it. `uv add` is left out, and `uv run` uses our own environment.
 """
 
 import doctest
@@ -21,7 +25,8 @@ import signal
 import subprocess
 import sys
 import tomllib
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Final
 
@@ -33,6 +38,10 @@ _BLOCK: Final = re.compile(
     r"(?:^<!-- (?P<excuse>not run: [^\n]+) -->\n+)?^```(?P<language>\w*)\n(?P<code>.*?)^```$",
     re.DOTALL | re.MULTILINE,
 )
+_FILE_NAME: Final = re.compile(r"# ([\w/]+\.py)\n")
+#: What `make install` leaves out, since its plugin would add a second to each start of pytest.
+#: `.ci/run` installs it last.
+_NEEDS: Final = {"docs/pages/use/langchain.md": "langchain_redis"}
 _TIMEOUT_S: Final = 240.0
 _SKIPPED_FOLDERS: Final = frozenset({"node_modules", "build", "dist"})
 
@@ -92,11 +101,11 @@ def commands_of(code: str) -> Iterator[str]:
             yield re.sub(r"\s{2,}#.*", "", line[2:])
 
 
-def _run_command(command: str, folder: Path) -> None:
+def _run_command(command: str, folder: Path) -> str:
     """Run it to its end, or interrupt it when it has something to say and does not end."""
     if command.startswith("make "):
         _finish([*command.split(), "--dry-run"], ROOT)
-        return
+        return ""
     # The examples find our own programs first, as in an activated virtual environment.
     search = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
     process = subprocess.Popen(
@@ -124,13 +133,53 @@ def _run_command(command: str, folder: Path) -> None:
     assert process.returncode in ((0, 130, -signal.SIGINT) if runs_on else (0,)), (
         f"{command}: {process.returncode}\n{output.decode(errors='replace')}"
     )
+    return output.decode(errors="replace")
+
+
+def _run_project(blocks: Sequence[Block], folder: Path) -> None:
+    for block in blocks:
+        if block.language != "console":
+            name = _FILE_NAME.match(block.code)
+            assert name, f"{block}: in a project, a block begins with the name of its file"
+            (folder / name[1]).parent.mkdir(exist_ok=True)
+            (folder / name[1]).write_text(block.code, encoding="utf-8")
+    session = "".join(block.code for block in blocks if block.language == "console")
+    for part in re.split(r"^\$ ", session, flags=re.MULTILINE)[1:]:
+        command, *shown = part.splitlines()
+        if not command.startswith("uv add "):
+            output = _run_command(command.removeprefix("uv run "), folder)
+            assert re.search(".*".join(map(re.escape, shown)), output, re.DOTALL), output
 
 
 def _is_test(block: Block) -> bool:
     return block.language == "python" and "def test_" in block.code
 
 
-BLOCKS: Final = _all_blocks()
+_ALL: Final = _all_blocks()
+PROJECTS: Final = sorted(
+    {each.path for each in _ALL if each.path.startswith("docs/") and _FILE_NAME.match(each.code)}
+)
+BLOCKS: Final = [each for each in _ALL if each.path not in PROJECTS]
+
+
+@pytest.mark.parametrize("page", PROJECTS)
+def test_project_runs(page: str, tmp_path: Path) -> None:
+    if page in _NEEDS and find_spec(_NEEDS[page]) is None:
+        pytest.skip(f"{_NEEDS[page]} is not installed")
+    _run_project([each for each in _ALL if each.path == page], tmp_path)
+
+
+def test_a_project_must_print_what_its_page_shows(tmp_path: Path) -> None:
+    text = "```python\n# a.py\nprint(1)\n```\n```console\n$ uv run python a.py\n{}\n```\n"
+    _run_project(list(blocks_of("p", text.format(1))), tmp_path)
+    with pytest.raises(AssertionError):
+        _run_project(list(blocks_of("p", text.format(2))), tmp_path)
+
+
+def test_python_on_the_first_pages_has_at_most_80_columns() -> None:
+    first = ("README.md", "docs/", "tools/cache/")
+    blocks = [each for each in _ALL if each.language == "python" and each.path.startswith(first)]
+    assert [str(each) for each in blocks if max(map(len, each.code.splitlines())) > 80] == []
 
 
 def test_tests_pass(tmp_path: Path) -> None:
