@@ -19,6 +19,7 @@ unauthenticated clients always go to the exact parser.
 
 import re
 from collections import deque
+from collections.abc import Callable
 from itertools import chain
 from typing import Any, Final
 
@@ -55,6 +56,7 @@ MISSING: Final = object()
 #: else.
 _PROBE: Final = b":7\r\n"
 _PROBED: Final = 7
+_NO_PARSER: Final[Any] = None
 _JOIN: Final = b"".join
 _CRLF: Final = b"\r\n"
 #: The framing overhead of a bulk string, by its length; also that of an array, by its count.
@@ -99,7 +101,8 @@ class RequestStream:
         self.stranger = stranger
         self.failure: ProtocolError | None = None
         self.unread = False
-        self._renew_fast()
+        # The core parses for most clients, so the fast parser is created when it is needed.
+        self._feed: Callable[[bytes], None] = _NO_PARSER
         if stranger:
             self.exact = ExactParser(stranger)
 
@@ -134,6 +137,8 @@ class RequestStream:
             return self._read_exactly(data) if data else []
         if data.find(b"*", _HEAD_BYTES) > 0 and WIDE_ARRAY(data, _HEAD_BYTES):
             return self._read_exactly(data)
+        if self._feed is _NO_PARSER:
+            self._renew_fast()
         self._feed(data)
         try:
             request = self._gets()

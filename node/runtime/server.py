@@ -32,7 +32,6 @@ from .clients.listeners import (
     open_tcp_listeners,
     open_unix_listener,
     peer_ip,
-    tune_client,
 )
 from .clients.tls_listener import TlsServer
 from .cluster.bus import Bus
@@ -56,7 +55,7 @@ from .replication.replica_link import ReplicaLink
 from .system.acl_file import load_user_file
 from .system.clock import SystemClock, set_clock
 from .system.disk import Disk
-from .system.garbage import collect_young_garbage
+from .system.garbage import YoungGarbage
 from .system.log import RedisLog
 from .system.memory import MemoryWatch
 from .system.nodes_file import NodesFile, NodesFileError
@@ -113,6 +112,7 @@ class Server:
         self.gossip_rng: Generator = self.machine.rng
         load_user_file(self.machine)
         self.plane = DataPlane(self.machine)
+        YoungGarbage(self.machine.chores, self.machine.keyspace.effects)
         process.connect(self.plane.serve_while_busy, self.request_stop)
         self.persistence = ServerPersistence(self.machine, self.plane, log, disk)
         self.bus: Bus | None = None
@@ -249,7 +249,6 @@ class Server:
             return "-ERR max number of clients reached\r\n"
         if self.config.protected_mode and self.machine.accounts.is_open and not is_loopback(client):
             return _DENIED
-        tune_client(client, self.config.tcp_keepalive)
         return None
 
     def _limit_for(self, client: socket.socket) -> int:
@@ -415,7 +414,6 @@ class Server:
             set_clock(self.machine.clock)
             machine.tick(lambda: True)  # The scheduler runs the chores.
             self.plane.flush_awake()
-            collect_young_garbage()
 
     async def _tick_cluster(self) -> None:
         """The timer of the gossip core."""

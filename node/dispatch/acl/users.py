@@ -37,6 +37,9 @@ class UserFlag(Flag):
         return (self.name or "").lower().replace("_", "-").encode()
 
 
+_OPEN: Final = UserFlag.ON | UserFlag.NOPASS
+
+
 #: Rules that set one flag and clear another.
 _SWITCHES: Final = {
     b"on": (UserFlag.ON, UserFlag.OFF),
@@ -209,7 +212,7 @@ class User:
     @property
     def is_open(self) -> bool:
         """Whether clients can be this user without authentication."""
-        return self.needs_no_password and self.is_on
+        return _OPEN in self.flags
 
     @property
     def is_on(self) -> bool:

@@ -118,9 +118,7 @@ def address_of(client: socket.socket, *, remote: bool) -> str:
     except OSError:
         # Already disconnected, which the next read will report.
         return "?:0"
-    if client.family == socket.AF_INET:
-        return f"{name[0]}:{name[1]}"
-    if client.family == socket.AF_INET6:
-        host = plain_ip(name[0])
-        return f"{host}:{name[1]}" if "." in host else f"[{host}]:{name[1]}"
-    return f"{client.getsockname() or ''}:0"
+    if type(name) is not tuple:
+        return f"{client.getsockname() or ''}:0"
+    host = plain_ip(name[0])
+    return f"{host}:{name[1]}" if "." in host else f"[{host}]:{name[1]}"

@@ -111,8 +111,9 @@ class DataPlane(DataPlaneBase):
         `add` is called for each of the others, instead of the method of that name.
         """
         listener.setblocking(False)
+        log, config = self.machine.log, self.machine.config
         accept = Acceptor(
-            listener, admit, add or self.add, self._pause_listener, self.machine.log, self._records
+            listener, admit, add or self.add, self._pause_listener, log, self._records, config
         )
         self.add_reader(listener.fileno(), accept)
 

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import socket
+import sys
 from collections.abc import Callable
 from time import monotonic
 from typing import TYPE_CHECKING, Final
@@ -21,6 +22,9 @@ _QUIET_S: Final = 1.0
 HTTP_CONNECTIONS_MAX: Final = 128
 #: Connections taken from one listener in one go.
 _ACCEPTS_MAX: Final = 128
+#: Whether a connection begins with all options of its listener, which saves five system calls.
+_INHERITS_OPTIONS: Final = sys.platform == "linux"
+_STREAM: Final = int(socket.SOCK_STREAM)
 
 
 class CannotListenError(Exception):
@@ -54,17 +58,29 @@ class Acceptor:
         rest: Callable[[int], None],
         log: "Log",
         records: Records,
+        config: Config,
     ) -> None:
         self._listener, self._admit, self._add, self._rest = listener, admit, add, rest
-        self._records = records
+        self._records, self._config = records, config
+        self._family = int(listener.family)
+        #: The `tcp-keepalive` that all waiting connections have inherited from the listener.
+        self._inherited_s: int | None = None
         self._failures = AcceptFailures(log, "client")
 
     def __call__(self) -> None:
         """Accept all that wait."""
+        keepalive_s = self._config.tcp_keepalive
+        if keepalive_s != self._inherited_s:
+            self._inherited_s = None
+            tune_client(self._listener, keepalive_s)
         for _ in range(_ACCEPTS_MAX):
             try:
-                client, _ = self._listener.accept()
-            except (BlockingIOError, ConnectionAbortedError):
+                # PERFORMANCE: `accept` takes twice as long, because it makes enums of numbers.
+                descriptor, _ = self._listener._accept()  # type: ignore[attr-defined]
+            except BlockingIOError:
+                self._inherited_s = keepalive_s if _INHERITS_OPTIONS else None
+                return
+            except ConnectionAbortedError:
                 return
             except OSError as failure:
                 # There are probably no free descriptors. The connection stays in the queue, and
@@ -72,6 +88,9 @@ class Acceptor:
                 self._failures.report(failure)
                 self._rest(self._listener.fileno())
                 return
+            client = socket.socket(self._family, _STREAM, 0, descriptor)
+            if self._inherited_s is None:
+                tune_client(client, keepalive_s)
             refusal = self._admit(client)
             if refusal is None:
                 self._add(client)
@@ -164,9 +183,9 @@ def tune_client(client: socket.socket, keepalive_s: int) -> None:
         return
     with contextlib.suppress(OSError):
         client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        client.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, keepalive_s > 0)
         if not keepalive_s:
             return
-        client.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         idle = getattr(socket, "TCP_KEEPIDLE", getattr(socket, "TCP_KEEPALIVE", None))
         if idle is not None:
             client.setsockopt(socket.IPPROTO_TCP, idle, keepalive_s)
@@ -183,12 +202,13 @@ def plain_ip(address: str) -> str:
 def peer_ip(client: socket.socket) -> str:
     """The IP address of a peer; empty on a unix socket, or if it has already disconnected."""
     try:
-        return "" if client.family == socket.AF_UNIX else plain_ip(str(client.getpeername()[0]))
+        name = client.getpeername()
     except OSError:
         return ""
+    return plain_ip(name[0]) if type(name) is tuple else ""
 
 
 def is_loopback(client: socket.socket) -> bool:
     """Whether a peer is on this machine."""
     host = peer_ip(client)
-    return client.family == socket.AF_UNIX or host.startswith("127.") or host == "::1"
+    return host.startswith("127.") or host == "::1" or client.family == socket.AF_UNIX

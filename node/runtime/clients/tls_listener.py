@@ -17,7 +17,7 @@ from ..system.certificates import certificates_in_use
 from ..system.log import RedisLog
 from ..system.tls import TlsContexts, TlsSetupError, TlsSocket, is_tls_wanted, make_contexts
 from .dataplane import DataPlane
-from .listeners import AcceptFailures, CannotListenError, open_tcp_listeners
+from .listeners import AcceptFailures, CannotListenError, open_tcp_listeners, tune_client
 from .poller import READABLE
 from .tls_handshakes import Handshakes
 
@@ -183,6 +183,7 @@ class TlsServer:
             with client, contextlib.suppress(OSError):
                 client.send(refusal.encode())
             return
+        tune_client(client, self._config.tcp_keepalive)
         session = self._plane.add(client)
         session.uses_tls = True
         if client.has_early_data:

@@ -6,21 +6,44 @@ and those that survive are excluded for good.
 """
 
 import gc
+from collections.abc import Callable
 from typing import Final
 
-#: The number of young objects that justifies a collection, which takes well under a millisecond.
-_ENOUGH: Final = 20_000
+from ...data.chores import Chores
+from ...data.effects import Effects
+
+#: The number of young objects that justifies a collection, which takes about a millisecond.
+_ENOUGH: Final = 10_000
 
 
 def tune_garbage_collector() -> None:
-    """Disable automatic collections; `collect_young_garbage` replaces them."""
+    """Disable automatic collections; `YoungGarbage` replaces them."""
     gc.collect()
     gc.freeze()
     gc.disable()
 
 
-def collect_young_garbage() -> None:
-    """Called by the timer: collect the young objects, if there are many."""
-    if not gc.isenabled() and gc.get_count()[0] > _ENOUGH:
-        gc.collect(0)
-        gc.freeze()
+class YoungGarbage:
+    """The chore that collects the young objects, if there are many."""
+
+    def __init__(self, chores: Chores, effects: Effects) -> None:
+        self._effects = effects
+        #: The number of changes when the young objects were last counted.
+        self._counted_at = 0
+        chores.add("garbage_collection", self._step, self._backlog, high_backlog=_ENOUGH)
+
+    def _backlog(self) -> int:
+        """The number of young objects that there may be, if it is large.
+
+        Python's count goes down for each object that is freed, even an old one. In a full cache it
+        stays near zero while millions of young values replace old ones, so changes count, too.
+        """
+        most = gc.get_count()[0] + abs(self._effects.dirty - self._counted_at)
+        return most if most > _ENOUGH and not gc.isenabled() else 0
+
+    def _step(self, is_time_up: Callable[[], bool]) -> bool:
+        self._counted_at = self._effects.dirty
+        if gc.get_count()[0] > _ENOUGH or len(gc.get_objects(0)) > _ENOUGH:
+            gc.collect(0)
+            gc.freeze()
+        return False

@@ -47,6 +47,22 @@ async def answers(port: int) -> bool:
         return await ask(stream, b"PING\r\n", 7) == b"+PONG\r\n"
 
 
+async def test_new_clients_get_the_current_socket_options(tmp_path: Path) -> None:
+    port = free_port()
+    async with running(tmp_path, "bind 127.0.0.1") as server, await connect(tmp_path) as stream:
+        assert await config_set(stream, "port", str(port)) == b"+OK\r\n"
+        for seconds in (300, 300, 0, 0, 7, 7):
+            assert await config_set(stream, "tcp-keepalive", str(seconds)) == b"+OK\r\n"
+            async with await trio.open_tcp_stream("127.0.0.1", port) as client:
+                assert await ask(client, b"PING\r\n", 7) == b"+PONG\r\n"
+                *_, newest = server.plane.connections.values()
+                option = newest.socket.getsockopt
+                assert option(socket.IPPROTO_TCP, socket.TCP_NODELAY)
+                assert bool(option(socket.SOL_SOCKET, socket.SO_KEEPALIVE)) == bool(seconds)
+                if seconds:
+                    assert option(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL) == seconds // 3
+
+
 async def test_a_new_port_is_served_and_the_old_one_is_not(tmp_path: Path) -> None:
     first, second = free_port(), free_port()
     async with running(tmp_path, "bind 127.0.0.1"), await connect(tmp_path) as stream:
