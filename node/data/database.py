@@ -41,6 +41,7 @@ class Database(Store):
         "compaction",
         "count_expired",
         "expired_field_count",
+        "garbage",
         "index",
         "metadata",
         "own_volatile_keys",
@@ -66,6 +67,8 @@ class Database(Store):
         self.index = index
         #: Tracks the unpacked collections.
         self.compaction = Compaction()
+        #: Frees large objects in steps; None outside a node.
+        self.garbage: LazyFree | None = None
         self.limits = DEFAULT_LIMITS
         #: Keys that got their expiry time from a client of a writable replica. No primary will
         #: delete them. None on a primary.
@@ -227,7 +230,9 @@ class Database(Store):
 
     def remove_expired(self, key: bytes) -> None:
         """Delete an expired key, and propagate a `DEL` before the running command."""
-        self.remove(key)
+        values = self.remove_many([key])
+        if values and self.garbage is not None:
+            self.garbage.free_many(values)
         self.effects.record_removal(self.index, key, "x", b"expired")
         self.count_expired(1)
 
@@ -257,6 +262,8 @@ class Database(Store):
         """Delete all keys; returns them, to be freed."""
         if self.own_volatile_keys:
             self.own_volatile_keys.clear()
+        if self.garbage is not None and (self.metadata or self.volatile_hashes.at_ms):
+            self.garbage.take_object([self.metadata, self.volatile_hashes])
         self.volatile_hashes = FieldExpiry()
         self.metadata = {}
         return self.take_slots()

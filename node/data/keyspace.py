@@ -6,6 +6,7 @@ from .clock import Clock
 from .compaction import Compaction
 from .database import Database
 from .effects import Effects
+from .lazyfree import LazyFree
 from .limits import DEFAULT_LIMITS, CollectionLimits
 
 
@@ -31,6 +32,8 @@ class Keyspace:
         #: The limits that all collections refer to.
         self.limits = limits
         self.compaction = Compaction()
+        #: Set by the node before it uses any database.
+        self.garbage: LazyFree | None = None
         self.clustered = clustered
         self.database_count = database_count
         self.expired_count = 0
@@ -61,7 +64,7 @@ class Keyspace:
         """A database with the settings of all others, which is not visible yet."""
         database = Database(index, self.clock, effects, self.budget, self._seed)
         database.compaction, database.limits = self.compaction, self.limits
-        database.count_expired = self._count_expired
+        database.count_expired, database.garbage = self._count_expired, self.garbage
         database.measure(self._measures)
         self._record_uses(database)
         return database

@@ -25,6 +25,8 @@ _HIGH_BACKLOG: Final = 1_000_000
 _STEP: Final = 256
 #: Types that are freed immediately when they are released.
 _ATOMS: Final = frozenset({bytes, bytearray, int, float, bool, str, tuple, type(None)})
+#: The `__dict__` of other classes, those of extensions, could do anything.
+_OWN_MODULES: Final = "clustrio.node."
 #: The reference count of an object that only a local variable refers to: that reference, and the
 #: one of the call itself.
 _LONELY: Final = 2
@@ -50,8 +52,7 @@ class LazyFree:
         """Free keys that were removed together, such as those of a whole database."""
         if len(removed):
             self.pending += len(removed)
-            self._garbage.append(removed)
-            self._chore.wake()
+            self.take_object(removed)
 
     def free_later(self, value: object) -> None:
         """Free a value that is about to be deleted; if it is large, in small steps."""
@@ -69,7 +70,11 @@ class LazyFree:
     def take_value(self, value: object) -> None:
         """Free a value that has been removed from its database."""
         self.pending += element_count(value)
-        self._garbage.append(value)
+        self.take_object(value)
+
+    def take_object(self, item: object) -> None:
+        """Free any object in small steps, such as an index."""
+        self._garbage.append(item)
         self._chore.wake()
 
     def step(self, is_time_up: Callable[[], bool]) -> bool:
@@ -131,6 +136,8 @@ class LazyFree:
 
 def _strip(item: object, garbage: list[object]) -> None:
     """Move the attributes of an object that is not a container, or is empty, onto the heap."""
+    if type(item).__module__.startswith(_OWN_MODULES) and hasattr(item, "__dict__"):
+        garbage += [each for each in vars(item).values() if type(each) not in _ATOMS]
     for kind in type(item).__mro__:
         names = kind.__dict__.get("__slots__", ())
         for name in (names,) if isinstance(names, str) else names:

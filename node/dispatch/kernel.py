@@ -59,7 +59,7 @@ class Kernel:
         self.chores.after_step = partial(self.keyspace.effects.deliver, is_one=False)
         self.keyspace.compaction.join(self.chores)
         #: Frees large objects in small steps.
-        self.garbage = LazyFree(self.chores)
+        self.garbage = self.keyspace.garbage = LazyFree(self.chores)
         #: Filled in by `PubSub`.
         self.channels = Channels()
         self.run_id = b"%040x" % rng.getrandbits(160)

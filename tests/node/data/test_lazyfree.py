@@ -1,6 +1,7 @@
 """Freeing in pieces: bounded in each step, complete in the end, never under a reader's feet."""
 
 from collections import deque
+from sys import getallocatedblocks
 from weakref import ref
 
 import pytest
@@ -113,6 +114,27 @@ def test_commands_hand_over_only_large_values(words: tuple[str, ...]) -> None:
         garbage = node.machine.parts[Kernel].garbage
         assert garbage.is_busy is is_handed_over
         assert garbage.pending == (count if is_handed_over else 0)
+
+
+def test_a_large_value_that_a_command_finds_expired_is_handed_over() -> None:
+    node = MemoryNode()
+    node.session.db.set(b"k", ListValue([b"x"] * LARGE_ELEMENTS))
+    node.call("PEXPIRE", "k", 1)
+    node.advance(2)
+    assert node.call("EXISTS", "k") == 0
+    assert node.machine.parts[Kernel].garbage.pending == LARGE_ELEMENTS
+
+
+def test_a_flushed_index_is_freed_in_steps() -> None:
+    node = unobserved_node()
+    node.call("FT.CREATE", "index", "SCHEMA", "text", "TEXT")
+    node.receive(*[("HSET", number, "text", f"word{number}") for number in range(1000)])
+    node.call("FT.SEARCH", "index", "word1")
+    garbage, blocks = node.machine.parts[Kernel].garbage, getallocatedblocks()
+    node.call("FLUSHALL")
+    assert getallocatedblocks() > blocks - 1000
+    assert free_all(garbage) > 10
+    assert getallocatedblocks() < blocks - 1000
 
 
 @pytest.mark.parametrize("name", ["FLUSHDB", "FLUSHALL"])
