@@ -182,6 +182,8 @@ class DataPlane(DataPlaneBase):
     async def run(self) -> None:
         """Serve until cancelled."""
         self.is_running = True
+        # Later, there may be no free descriptors for it.
+        self._wakeup = wakeup = Wakeup(self)
         scheduler = self.scheduler
         try:
             while True:
@@ -198,9 +200,8 @@ class DataPlane(DataPlaneBase):
                     scheduler.start_slice()
         finally:
             self.is_running = False
-            if self._wakeup is not None:
-                self._wakeup.close()
-                self._wakeup = None
+            self._wakeup = None
+            wakeup.close()
 
     def serve_idle(self, others: int, seconds: float, idle_s: Callable[[], float]) -> None:
         """Serve clients until the time is over or a task of trio has something to do.
@@ -256,10 +257,9 @@ class DataPlane(DataPlaneBase):
 
     def _ensure_next_pass(self) -> None:
         """Make sure that there is another pass if a callback or a chore waits for one."""
-        if (self.scheduler.ready or self.scheduler.waiting) and self.is_running:
-            self._wakeup = self._wakeup or Wakeup(self)
-            if not self._wakeup.due:
-                self._wakeup.schedule(tuple)
+        wakeup = self._wakeup
+        if (self.scheduler.ready or self.scheduler.waiting) and wakeup and not wakeup.due:
+            wakeup.schedule(tuple)
 
     def serve(self, events: list[tuple[int, int]]) -> None:
         """Process these sockets once."""
