@@ -26,9 +26,9 @@ _LIMIT_MIN_BYTES: Final = 32 * _MB
 _SLACK_PART: Final = 32
 _SLACK_BYTES: Final = 4 * _MB
 #: The data gives up at most this part of the limit, so that a leak cannot empty the cache.
-_UNACCOUNTED_PART: Final = 3
+_UNACCOUNTED_PART: Final = 2
 #: No key is evicted for memory that is gone sooner, such as a large reply.
-_LASTING_MS: Final = 1000
+_LASTING_MS: Final = 300
 
 
 def auto_limit(group_bytes: int, machine_bytes: int) -> int:
@@ -117,7 +117,7 @@ class ResidentMemory:
             recent.popleft()
         lasting_bytes = min(size_bytes for _, size_bytes in recent)
         # With `noeviction`, that is nothing.
-        most_bytes = min(limit_bytes // _UNACCOUNTED_PART, keyspace.evictable_bytes() // 2)
+        most_bytes = min(limit_bytes // _UNACCOUNTED_PART, keyspace.evictable_bytes())
         self._eviction.set_unaccounted(max(0, min(lasting_bytes, most_bytes)))
 
 

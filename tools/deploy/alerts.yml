@@ -44,7 +44,7 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} loses {{ $value | humanizePercentage }} of maxmemory"
           description: >-
-            Keys are evicted for memory that is not data. Beyond a third, the node outgrows its
+            Keys are evicted for memory that is not data. Beyond a half, the node outgrows its
             limit. Check repl-backlog-size, slow replicas, scripts and extensions.
       - alert: ClustrioReplicaLag
         expr: redis_connected_slave_lag_seconds > 1

@@ -9,7 +9,7 @@ from collections.abc import Iterator
 from typing import Any, Final, Self
 from weakref import ref
 
-from ....extension import Error, SavedParts, Value, cache_limit, scratch
+from ....extension import Error, SavedParts, Value, budget, cache_limit, scratch
 from .texts import WHOLE_DEPTH_MAX, parse, write
 
 #: The shortest text of a document that stays parsed.
@@ -18,6 +18,8 @@ _PARSED_MAX: Final = 8
 _OVERHEAD_BYTES: Final = 150
 #: The memory that a parsed value takes for each of these characters.
 _PARSED_BYTES: Final = {b",": 40, b":": 40, b'"': 28, b"[": 96, b"{": 160}
+#: The buffers of the parser, and the text that is written afterwards.
+_COPIES_WHILE_PARSED: Final = 3
 #: RedisJSON 1 and 2 had other formats. The newest version has a binary one.
 _TEXT_VERSIONS: Final = (2, 3)
 
@@ -101,6 +103,13 @@ class Document(Value, name="ReJSON-RL", version=3):
 
     def estimate_bytes(self, samples: int) -> int:
         return self._length + _OVERHEAD_BYTES
+
+
+def parse_argument(text: bytes) -> Any:
+    """Parse what a client has sent, unless that alone would exceed the budget of the command."""
+    if len(text) >= LARGE_BYTES:
+        budget().check((_swelling_of(text) + _COPIES_WHILE_PARSED) * len(text))
+    return parse(text)
 
 
 def _swelling_of(text: bytes) -> int:

@@ -10,7 +10,7 @@ from typing import Any, Final
 
 from ....extension import Error, Key, Status, budget, command, protocol
 from .conditions import equal
-from .documents import Document
+from .documents import Document, parse_argument
 from .paths import PARSED_FACTOR, Path, read_path, write_list
 from .texts import levels_of, parse, write, write_indented
 
@@ -182,7 +182,7 @@ def find_in_array(
     document: Document | None, path: bytes, value: bytes, start: int = 0, stop: int = 0
 ) -> Any:
     """Return the position of a value in an array, or -1."""
-    parsed, wanted = read_path(path), parse(value)
+    parsed, wanted = read_path(path), parse_argument(value)
     if document is None:
         raise Error(MISSING_PATH)
 

@@ -25,7 +25,7 @@ from ....extension import (
     protocol,
     unchanged,
 )
-from .documents import Document
+from .documents import Document, parse_argument
 from .paths import PARSED_FACTOR, Path, read_path
 from .queries import ROOT, Match, Place, Query, container_of, depth_of
 from .reading import MISSING_KEY, MISSING_PATH, SYNTAX, expanded, reply_format, wrong_type
@@ -40,7 +40,7 @@ _NUMBERS: Final = (int, float)
 
 def _copies(*texts: bytes) -> Iterator[list[Any]]:
     """The values of some texts, again and again, because two places must not share an object."""
-    first = [*map(parse, texts)]
+    first = [*map(parse_argument, texts)]
     return chain((first,), ([*map(parse, texts)] for _ in repeat(None)))
 
 
@@ -312,7 +312,7 @@ def _replace(
 def _calculate(
     document: Document | None, path: bytes, operand: bytes, calculate: Callable[[Any, Any], Any]
 ) -> Any:
-    parsed, other = read_path(path), parse(operand)
+    parsed, other = read_path(path), parse_argument(operand)
     if type(other) not in _NUMBERS:
         raise Error("bad input number")
 
@@ -376,7 +376,7 @@ def append_text(document: Document | None, *words: bytes) -> Any:
     if len(words) > 2:
         raise Error(SYNTAX)
     parsed = read_path(words[0] if len(words) == 2 else b".")
-    addition = parse(words[-1])
+    addition = parse_argument(words[-1])
     if type(addition) is not str:
         raise wrong_type("string")
     return _replace(

@@ -91,15 +91,15 @@ def _run(node: MemoryNode, hidden_mb: int, milliseconds: int) -> int:
 def test_the_data_makes_room_for_memory_that_stays_uncounted() -> None:
     node = _full()
     assert _run(node, 3, 2000) == 35
-    assert _run(node, 12, 900) == 35
+    assert _run(node, 12, 300) == 35
     assert _run(node, 12, 1000) == 36 + 4 - 12
     assert b"mem_unaccounted:0\r\n" not in node.call("INFO", "memory")
     _run(node, 0, 100)
     assert b"mem_unaccounted:0\r\n" in node.call("INFO", "memory")
 
 
-def test_a_leak_takes_at_most_a_third() -> None:
-    assert _run(_full(), 1000, 5000) == 24
+def test_a_leak_takes_at_most_half() -> None:
+    assert _run(_full(), 1000, 5000) == 18
 
 
 @pytest.mark.parametrize(("limit_mb", "policy"), [(36, "noeviction"), (16, "allkeys-lru")])

@@ -98,7 +98,7 @@ tests:
             exp_annotations:
               summary: a loses 30% of maxmemory
               description: >-
-                Keys are evicted for memory that is not data. Beyond a third, the node outgrows its
+                Keys are evicted for memory that is not data. Beyond a half, the node outgrows its
                 limit. Check repl-backlog-size, slow replicas, scripts and extensions.
       - eval_time: 1m
         alertname: ClustrioReplicaLag

@@ -27,6 +27,14 @@ def test_mset_changes_all_documents_or_none(node: MemoryNode) -> None:
     assert node.call("JSON.MGET", "text", "b", "$") == [None, b"[6]"]
 
 
+def test_a_value_is_not_parsed_if_that_would_take_more_than_maxmemory() -> None:
+    node = MemoryNode(maxmemory="16mb")
+    assert node.call("JSON.SET", "k", "$", f'["{"x" * 1_000_000}"]') == "OK"
+    swelling = "[" + "{}," * 300_000 + "1]"
+    for name in ("SET", "MERGE", "ARRAPPEND", "ARRINDEX", "STRAPPEND", "NUMINCRBY"):
+        assert "needs more than 16 MB" in node.call(f"JSON.{name}", "k", "$", swelling)
+
+
 def test_merge_follows_rfc_7396(node: MemoryNode) -> None:
     node.call("JSON.SET", "k", "$", '{"a":{"b":1,"c":[2]},"d":{"b":3}}')
     assert node.call("JSON.MERGE", "k", "$", '{"a":{"b":null,"e":{"f":null}}}') == "OK"

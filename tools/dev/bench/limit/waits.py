@@ -10,7 +10,7 @@ from typing import Final
 from attrs import evolve
 
 from ....common.wire import Caller
-from .loads import MEMBER, PATIENCE_S, Writer, large, strings
+from .loads import MEMBER, PATIENCE_S, SKETCHES, Writer, large, strings
 from .trial import Figure, Row, Trial, wait_until
 
 _WAITS: Final = (Figure("p99, ms", at_most=5), Figure("longest, ms", at_most=20))
@@ -140,6 +140,13 @@ def _changing_sizes(trial: Trial) -> list[float]:
     return _waits(trial, lambda: [_fill_cache(trial, size) for size in (40_000, 300, 9000)])
 
 
+def _replacing_sketches(trial: Trial) -> list[float]:
+    """The holes that they leave in the heap of C are returned to the system meanwhile."""
+    trial.configure("maxmemory", trial.scale.limit_bytes)
+    trial.writer(SKETCHES[0]).send_bytes(1.2 * trial.scale.limit_bytes)
+    return _waits(trial, lambda: _fill_cache(trial, 20_000))
+
+
 def _halving(trial: Trial) -> list[float]:
     def halve() -> None:
         count = trial.key_count()
@@ -178,6 +185,7 @@ ROWS: Final = (
     ),
     Row("bystander: UNLINK of two collections of that size", _WAITS, _unlinking),
     Row("bystander: a full cache, the size of values changes", _WAITS, _changing_sizes),
+    Row("bystander: strings replace Bloom filters", _WAITS, _replacing_sketches, is_quick=False),
     Row("bystander: maxmemory is halved", _WAITS, _halving),
     Row("bystander: writes, the AOF is rewritten again and again", _WAITS, _rewriting),
 )
