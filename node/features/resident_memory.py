@@ -25,6 +25,8 @@ _LIMIT_MIN_BYTES: Final = 32 * _MB
 #: The process may exceed the limit by this part of it, or by these bytes if that is more.
 _SLACK_PART: Final = 32
 _SLACK_BYTES: Final = 4 * _MB
+#: Within the limit, free memory is returned if it may be this part of the process.
+_TRIMMED_PART: Final = 4
 #: The data gives up at most this part of the limit, so that a leak cannot empty the cache.
 _UNACCOUNTED_PART: Final = 2
 #: No key is evicted for memory that is gone sooner, such as a large reply.
@@ -94,10 +96,14 @@ class ResidentMemory:
         """Whether to return free memory now; `resident_bytes` excludes the empty node."""
         uncounted_bytes = self._uncounted_bytes(resident_bytes)
         self._least_bytes = min(self._least_bytes, uncounted_bytes)
-        # Trimming takes long while the holes are many and small, so it waits if it can.
-        if self._kernel.garbage.is_busy and not 0 < self._eviction.limit_bytes < resident_bytes:
-            return False
-        return uncounted_bytes - self._least_bytes > _slack_bytes(resident_bytes)
+        grown_bytes, limit_bytes = uncounted_bytes - self._least_bytes, self._eviction.limit_bytes
+        slack_bytes = _slack_bytes(limit_bytes)
+        if limit_bytes >= _LIMIT_MIN_BYTES and resident_bytes > limit_bytes + slack_bytes:
+            return grown_bytes > slack_bytes
+        # Trimming holds up every client that needs the heap of C, for some microseconds per hole.
+        # So within the limit, it waits until much has been freed, and the holes have merged.
+        is_much = grown_bytes > max(_SLACK_BYTES, resident_bytes // _TRIMMED_PART)
+        return is_much and not self._kernel.garbage.is_busy
 
     def note_trimmed(self, resident_bytes: int) -> None:
         """Free memory has been returned, and this is left."""

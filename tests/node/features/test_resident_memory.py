@@ -126,3 +126,10 @@ def test_free_memory_is_returned_when_the_uncounted_part_has_grown() -> None:
     resident.note_trimmed(40 * MB)
     assert not any(resident.should_trim(size_mb * MB) for size_mb in (43, 20))
     assert resident.should_trim(30 * MB)
+
+
+def test_only_a_process_above_its_limit_trims_for_a_small_gain() -> None:
+    resident = MemoryNode(maxmemory="100mb").machine.parts[ResidentMemory]
+    resident.note_trimmed(90 * MB)
+    assert not resident.should_trim(103 * MB)
+    assert resident.should_trim(105 * MB)
