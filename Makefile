@@ -71,7 +71,7 @@ $(STAMP): $(RUNTIME)
 	@touch $@
 
 # Does not wait for the compiled core: until it is there, servers start with the plain one.
-up: $(RUNTIME) ## start a local cluster and show it (UP_ARGUMENTS='--masters 5')
+up: $(RUNTIME) ## start a local cluster and show it (UP_ARGUMENTS='--primaries 5')
 	@if $(call IS_CURRENT,$(CORE)); then :; \
 	elif $(call IS_CURRENT,$(FAILED)); then \
 		echo "servers run the slower plain core, because compiling failed: try again with 'make install'"; \

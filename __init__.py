@@ -5,10 +5,10 @@
     with clustrio.Server() as server:               # one server in this process, at server.url
         server.client().set("key", "value")
 
-    with clustrio.LocalCluster() as cluster:        # three masters with a replica each
+    with clustrio.LocalCluster() as cluster:        # three primaries with a replica each
         client = cluster.client()                   # a redis-py client
         client.set("key", "value")
-        lost = cluster.master_of("key").kill()      # or pause(), stop(); restart() brings it back
+        lost = cluster.primary_of("key").kill()      # or pause(), stop(); restart() brings it back
         cluster.wait_for_failover(lost)
         assert client.get("key") == b"value"
 

@@ -13,13 +13,13 @@ def plan_drain(primaries: Sequence[Primary], source_id: str) -> list[Move]:
     """Deal out all slots of the source."""
     known = by_node_id(primaries)
     if source_id not in known:
-        raise PlanError(f"{source_id} is not known or not a master")
+        raise PlanError(f"{source_id} is not known or not a primary")
     slots = list(known[source_id].slots)
     takers = [primary.node_id for primary in primaries if primary.node_id != source_id]
     if not slots:
         return []
     if not takers:
-        raise PlanError("there is no other master that could take the slots")
+        raise PlanError("there is no other primary that could take the slots")
     counts = {node_id: len(known[node_id].slots) for node_id in takers}
     shares = dict.fromkeys(takers, 0)
     for _ in slots:

@@ -137,8 +137,8 @@ class SlotRepair:
 class Refusal(Enum):
     """Why nothing is repaired."""
 
-    UNREACHABLE_PRIMARIES = "masters cannot be reached, and their slots and keys would be lost"
-    NO_PRIMARY = "there is no master that can be reached"
+    UNREACHABLE_PRIMARIES = "primaries cannot be reached, and their slots and keys would be lost"
+    NO_PRIMARY = "there is no primary that can be reached"
 
 
 @frozen

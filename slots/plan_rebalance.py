@@ -90,7 +90,7 @@ def _weights_of_involved(
     known = by_node_id(primaries)
     for node_id, weight in weights.items():
         if node_id not in known:
-            raise PlanError(f"no such master node: {node_id}")
+            raise PlanError(f"no such primary node: {node_id}")
         if weight < 0:
             raise PlanError(f"the weight of {node_id} is negative")
     found = {

@@ -5,14 +5,14 @@ Everything else about clusters is in `tests/cluster`, `tests/local` and `tests/i
 from clustrio.tools.local.cluster import LocalCluster
 
 
-def test_a_cluster_keeps_what_it_was_given_when_a_master_dies() -> None:
-    with LocalCluster(masters=3, replicas=1, seed=1, node_timeout_ms=2000) as cluster:
+def test_a_cluster_keeps_what_it_was_given_when_a_primary_dies() -> None:
+    with LocalCluster(primaries=3, replicas=1, seed=1, node_timeout_ms=2000) as cluster:
         client = cluster.client()
         written = {f"key:{number}": b"%d" % number for number in range(20)}
         for key, value in written.items():
             client.set(key, value)
-        master = cluster.master_of("key:0")
-        assert master.call("WAIT", 1, 10_000) == 1
-        cluster.wait_for_failover(cluster.kill(master), timeout_s=60)
+        primary = cluster.primary_of("key:0")
+        assert primary.call("WAIT", 1, 10_000) == 1
+        cluster.wait_for_failover(cluster.kill(primary), timeout_s=60)
         assert {key: client.get(key) for key in written} == written
-        assert cluster.master_of("key:0") is not master
+        assert cluster.primary_of("key:0") is not primary

@@ -19,7 +19,7 @@ MADE = {"PKG-INFO", "setup.cfg"}
 _USE = """
 import clustrio
 
-with clustrio.LocalCluster(masters=1, replicas=0) as cluster:
+with clustrio.LocalCluster(primaries=1, replicas=0) as cluster:
     cluster.client().set("key", "value")
     print(clustrio.__file__)
 """

@@ -23,7 +23,7 @@ from ..support.forked import run_command
 _SCRIPT: Final = Path(sys.executable).parent / "clustrio"
 CLUSTRIO: Final = (str(_SCRIPT),) if _SCRIPT.exists() else (sys.executable, "-m", "clustrio.tools")
 KINDS: Final = ("redis", "clustrio")
-#: The same with fewer clusters to start: in a mixed one, two of three masters are redis-servers.
+#: The same with fewer clusters to start: in a mixed one, two of three primaries are redis-servers.
 WITH_REDIS: Final = ("clustrio", "mixed")
 
 
@@ -81,7 +81,7 @@ def bare_nodes(kind: str, count: int) -> Iterator[list[Node]]:
 
 def new_cluster(
     kind: str,
-    masters: int = 3,
+    primaries: int = 3,
     replicas: int = 0,
     *,
     is_durable: bool = False,
@@ -91,7 +91,7 @@ def new_cluster(
     others = {"redis": "redis-server", "mixed": "redis-server"}
     others |= {"valkey": "valkey-server", "mixed-valkey": "valkey-server"}
     return LocalCluster(
-        masters,
+        primaries,
         replicas,
         mode="processes",
         server=others.get(kind),
@@ -121,13 +121,13 @@ def fill(cluster: LocalCluster, count: int, *, prefix: str = "key") -> dict[str,
 
 
 def assert_kept(cluster: LocalCluster, written: Mapping[str, str]) -> None:
-    """Every key is there, with its value, on exactly one master."""
+    """Every key is there, with its value, on exactly one primary."""
     with cluster.client() as client:
         assert {key: client.get(key) for key in written} == {
             key: value.encode() for key, value in written.items()
         }
-    masters = [node for node in cluster.nodes if node.info("replication")["role"] == "master"]
-    sizes = [node.call("DBSIZE") for node in masters]
+    primaries = [node for node in cluster.nodes if node.info("replication")["role"] == "master"]
+    sizes = [node.call("DBSIZE") for node in primaries]
     assert sum(size for size in sizes if isinstance(size, int)) == len(written), sizes
 
 

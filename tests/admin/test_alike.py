@@ -16,7 +16,7 @@ _LIBRARY = "#!lua name=stock\nredis.register_function('count', function() return
 
 @pytest.fixture(scope="module", params=KINDS)
 def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
-    with new_cluster(request.param, masters=2, replicas=1, node_timeout_ms=8000) as cluster:
+    with new_cluster(request.param, primaries=2, replicas=1, node_timeout_ms=8000) as cluster:
         yield cluster
 
 
@@ -35,7 +35,7 @@ def test_nodes_are_made_alike(cluster: LocalCluster) -> None:
     for node in cluster.nodes[1:]:
         assert {(node.address, "user", "alice"), (node.address, "setting", "maxmemory")} <= found
     assert (second.address, "user", "old") in found
-    # Of the functions, only masters have their own.
+    # Of the functions, only primaries have their own.
     assert [row["node"] for row in different if row["kind"] == "function"] == [second.address]
     shown = admin("diff", place).must(1)
     assert "secret" not in shown.out

@@ -7,34 +7,34 @@ from clustrio.tools.admin.keys import names_of
 from clustrio.tools.admin.screen import plain
 
 
-def row(number: int, *, masters: int = 3, health: str = "ok") -> Row:
-    """A node; masters come first."""
-    is_master = number <= masters
-    first = (number - 1) * 16384 // masters
-    last = number * 16384 // masters - 1
+def row(number: int, *, primaries: int = 3, health: str = "ok") -> Row:
+    """A node; primaries come first."""
+    is_primary = number <= primaries
+    first = (number - 1) * 16384 // primaries
+    last = number * 16384 // primaries - 1
     return {
         "id": f"id{number}",
         "number": number,
         "address": f"127.0.0.1:{7000 + number}",
-        "role": "master" if is_master else "replica",
+        "role": "primary" if is_primary else "replica",
         "health": health,
-        "slots": last - first + 1 if is_master else 0,
-        "slot_ranges": f"{first}-{last}" if is_master else "",
+        "slots": last - first + 1 if is_primary else 0,
+        "slot_ranges": f"{first}-{last}" if is_primary else "",
         "keys": 1_234_567,
         "ops_per_second": 100.0 * number,
         "hit_percent": 98.5,
         "memory_bytes": 15_000_000,
         "memory_limit_bytes": 100_000_000,
         "clients": 12,
-        "lag_bytes": None if is_master else 0,
+        "lag_bytes": None if is_primary else 0,
         "durable": None,
-        "link": None if is_master else "up",
+        "link": None if is_primary else "up",
     }
 
 
-def board(count: int = 6, masters: int = 3, *, can_act: bool = False) -> Board:
+def board(count: int = 6, primaries: int = 3, *, can_act: bool = False) -> Board:
     board = Board(can_act)
-    board.update([row(number, masters=masters) for number in range(1, count + 1)])
+    board.update([row(number, primaries=primaries) for number in range(1, count + 1)])
     return board
 
 

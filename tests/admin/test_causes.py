@@ -13,19 +13,19 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def cluster() -> Iterator[LocalCluster]:
-    """The first master is lost, and its replica has taken over."""
+    """The first primary is lost, and its replica has taken over."""
     with LocalCluster(3, 1, node_timeout_ms=2000, relayed=False) as cluster:
-        cluster.wait_for_failover(cluster.kill(0), 120)
+        cluster.wait_for_failover(cluster.kill(1), 120)
         yield cluster
 
 
-def test_a_lost_master_is_one_finding(cluster: LocalCluster) -> None:
+def test_a_lost_primary_is_one_finding(cluster: LocalCluster) -> None:
     lost, heir, alive = (cluster.nodes[number].address for number in (0, 3, 1))
     found = admin("check", alive, "--json").must(1).document["problems"]
     assert [(problem["kind"], problem["nodes"]) for problem in found] == [("unreachable", [lost])]
     assert f"without a replica now: {heir}" in found[0]["text"]
     shown = admin("check", alive).must(1).out
-    assert "3 masters and 2 replicas, 16,384 of 16,384 slots covered" in shown
+    assert "3 primaries and 2 replicas, 16,384 of 16,384 slots covered" in shown
     assert f"next: start {lost} again" in shown
 
 
@@ -35,10 +35,10 @@ def test_another_node_is_asked_if_the_first_is_down(cluster: LocalCluster) -> No
 
 
 def test_a_living_node_is_not_forgotten_unasked(cluster: LocalCluster) -> None:
-    replica, master = cluster.nodes[4], cluster.nodes[1]
-    refused = admin("forget", master.address, replica.address).must(1)
-    assert f"{replica.address} is alive, and a replica of {master.address}" in refused.err
-    assert replica.node_id in master.lines()
+    replica, primary = cluster.nodes[4], cluster.nodes[1]
+    refused = admin("forget", primary.address, replica.address).must(1)
+    assert f"{replica.address} is alive, and a replica of {primary.address}" in refused.err
+    assert replica.node_id in primary.lines()
 
 
 def test_settings_that_delay_or_prevent_a_failover_are_advice(cluster: LocalCluster) -> None:

@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.redis_server]
 
 
 @pytest.mark.parametrize("kind", KINDS)
-def test_masters_and_replicas_serve(kind: str) -> None:
+def test_primaries_and_replicas_serve(kind: str) -> None:
     with bare_nodes(kind, 6) as nodes:
         places = [node.address for node in nodes]
         plan = admin("create", *places, "--replicas", 1, "--dry-run", "--json").must().document
@@ -20,8 +20,8 @@ def test_masters_and_replicas_serve(kind: str) -> None:
         assert nodes[0].cluster_info()["cluster_known_nodes"] == "1"
         made = admin("create", *places, "--cluster-replicas", 1, "--cluster-yes", "--json")
         document = made.must().document
-        assert document["masters"] == plan["masters"]
-        assert [row["slots"] for row in document["masters"]] == [
+        assert document["primaries"] == plan["primaries"]
+        assert [row["slots"] for row in document["primaries"]] == [
             "0-5460",
             "5461-10922",
             "10923-16383",
@@ -29,16 +29,16 @@ def test_masters_and_replicas_serve(kind: str) -> None:
         assert len(document["replicas"]) == 3
         assert document["ok"] is True
         checked = admin("check", places[4]).must()
-        assert "3 masters and 3 replicas, 16,384 of 16,384 slots covered" in checked.out
+        assert "3 primaries and 3 replicas, 16,384 of 16,384 slots covered" in checked.out
         again = admin("create", *places, "--replicas", 1, "--yes").must(1)
         assert "already belongs to a cluster" in again.err
         assert "CLUSTER RESET" in again.err
 
 
-def test_one_master_is_enough_and_what_that_means_is_said() -> None:
+def test_one_primary_is_enough_and_what_that_means_is_said() -> None:
     with bare_nodes("redis", 1) as (node,):
         made = admin("create", node.address, "--yes").must()
-        assert "with 1 master there is no automatic failover" in made.out
+        assert "with 1 primary there is no automatic failover" in made.out
         assert node.is_ok()
 
 

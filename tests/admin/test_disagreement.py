@@ -16,8 +16,8 @@ from clustrio.tools.admin.waiting import wait_for_agreement
 
 from .shell import new_cluster
 
-MASTER, OTHER = "a" * 40, "b" * 40
-USUAL: Shape = ((MASTER, None, "0-99"), (OTHER, MASTER, ""))
+PRIMARY, OTHER = "a" * 40, "b" * 40
+USUAL: Shape = ((PRIMARY, None, "0-99"), (OTHER, PRIMARY, ""))
 
 
 def seen_by(name: str, shape: Shape) -> SimpleNamespace:
@@ -27,7 +27,7 @@ def seen_by(name: str, shape: Shape) -> SimpleNamespace:
 def complaint(odd: Shape) -> str:
     nodes = [seen_by("one", USUAL), seen_by("two", USUAL), seen_by("three", odd)]
     members = [
-        SimpleNamespace(node_id=MASTER, name="one"),
+        SimpleNamespace(node_id=PRIMARY, name="one"),
         SimpleNamespace(node_id=OTHER, name="two"),
     ]
     cluster: Any = SimpleNamespace(reachable=nodes, nodes=members)
@@ -38,13 +38,13 @@ def complaint(odd: Shape) -> str:
     ("odd", "what"),
     [
         (
-            ((MASTER, None, "0-98"), USUAL[1]),
-            "sees one as a master with slots 0-98, but one sees one as a master with slots 0-99",
+            ((PRIMARY, None, "0-98"), USUAL[1]),
+            "sees one as a primary with slots 0-98, but one sees one as a primary with slots 0-99",
         ),
         ((USUAL[0],), "does not know two, but one sees two as a replica of one"),
         (
             (USUAL[0], (OTHER, None, "")),
-            "sees two as a master with no slots, but one sees two as a replica of one",
+            "sees two as a primary with no slots, but one sees two as a replica of one",
         ),
     ],
 )
@@ -67,7 +67,7 @@ def test_a_target_that_gave_its_slot_back_is_told_again(capsys: pytest.CaptureFi
             node.call("CLUSTER", "SETSLOT", slot, "NODE", target.node_id)
         with Cluster(Address("127.0.0.1", first.port), Access()) as cluster:
             screen = Screen(is_json=False)
-            with pytest.raises(AdminError, match=r"sees .* as a master with"):
+            with pytest.raises(AdminError, match=r"sees .* as a primary with"):
                 wait_for_agreement(cluster, 2.0, screen)
             moves = [Move(slot, source.node_id, target.node_id)]
             wait_for_agreement(cluster, 60.0, screen, reminder(cluster, moves, screen))

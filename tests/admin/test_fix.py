@@ -111,7 +111,7 @@ def test_every_half_done_state_is_repaired(
     cluster: LocalCluster, damage: Callable[[Node, Node, Node], None]
 ) -> None:
     written = fill(cluster, 50)
-    owner = cluster.master_of(KEY)
+    owner = cluster.primary_of(KEY)
     other, third = (node for node in cluster.nodes if node is not owner)
     for key in (KEY, "{key}2", "{key}3"):
         owner.call("SET", key, "value")
@@ -126,7 +126,7 @@ def test_every_half_done_state_is_repaired(
 
 
 def test_a_dry_run_changes_nothing(cluster: LocalCluster) -> None:
-    owner = cluster.master_of(KEY)
+    owner = cluster.primary_of(KEY)
     other = next(node for node in cluster.nodes if node is not owner)
     only_migrating(owner, other, other)
     plan = admin("fix", owner.address, "--dry-run", "--json").must().document
@@ -140,15 +140,15 @@ def test_a_dry_run_changes_nothing(cluster: LocalCluster) -> None:
     admin("fix", owner.address, "--yes").must()
 
 
-def test_lost_masters_are_not_replaced_unless_told_so() -> None:
+def test_lost_primaries_are_not_replaced_unless_told_so() -> None:
     with new_cluster("redis") as cluster:
         place, second = cluster.nodes[0].address, cluster.nodes[1].address
-        cluster.kill(2)
+        cluster.kill(3)
         found = admin("check", place, "--json").must(1).document
         assert "unreachable" in [problem["kind"] for problem in found["problems"]]
         cluster.nodes[0].call("CLUSTER", "SETSLOT", 1, "MIGRATING", cluster.nodes[1].node_id)
         refused = admin("fix", place, "--yes").must(1)
         assert "cannot be reached" in refused.err
-        assert "--fix-with-unreachable-masters" in refused.err
+        assert "--fix-with-unreachable-primaries" in refused.err
         moved = admin("reshard", place, "--to", second, "--slots", 1, "--yes").must(1)
         assert cluster.nodes[2].address in moved.err

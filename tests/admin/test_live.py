@@ -24,7 +24,7 @@ def test_nodes_slots_and_top_tell_the_same_nodes(cluster: LocalCluster) -> None:
     fill(cluster, 100)
     place = cluster.nodes[0].address
     rows = admin("nodes", place, "--json").must().document["nodes"]
-    assert [row["role"] for row in rows] == ["master", "replica"] * 3
+    assert [row["role"] for row in rows] == ["primary", "replica"] * 3
     assert [row["address"] for row in rows[::2]] == [node.address for node in cluster.nodes[:3]]
     assert {row["health"] for row in rows} == {"ok"}
     assert {row["link"] for row in rows[1::2]} == {"up"}
@@ -34,12 +34,12 @@ def test_nodes_slots_and_top_tell_the_same_nodes(cluster: LocalCluster) -> None:
     assert drawn.splitlines()[0].startswith("    0 AAAAAAA")
     assert drawn.count("slots  ") == 3
     sets = admin("slots", place, "--json").must().document
-    assert sets["masters"][0]["slot_ranges"] == "0-5460"
+    assert sets["primaries"][0]["slot_ranges"] == "0-5460"
     lines = admin("top", place, "--json", "--count", 2, "--interval", 0.2).must().out.splitlines()
     first, second, end = map(json.loads, lines)
     assert end["looks"] == 2
     for look in (first, second):
-        assert sum(row["keys"] for row in look["nodes"] if row["role"] == "master") == 100
+        assert sum(row["keys"] for row in look["nodes"] if row["role"] == "primary") == 100
         assert all(row["memory_bytes"] > 0 for row in look["nodes"])
     assert "ops/s" in admin("top", place).must().out
 
@@ -59,7 +59,7 @@ def test_a_failover_is_told_as_it_happens(cluster: LocalCluster) -> None:
     process = start("watch", cluster.nodes[1].address, "--json", "--seconds", 30)
     assert process.stderr is not None
     assert "watching 6 nodes" in process.stderr.readline()
-    lost = cluster.kill(0)
+    lost = cluster.kill(1)
     cluster.wait_for_failover(lost)
     cluster.restart(lost)
     expected = {"unreachable", "fail", "vote", "promoted", "moved", "reachable", "follows"}
@@ -87,7 +87,7 @@ def test_big_and_hot_keys_are_found_wherever_they_are(cluster: LocalCluster) -> 
         strings, lists = found["types"]["string"], found["types"]["list"]
         assert strings["biggest"][0]["key"] == "big"
         assert strings["biggest"][0]["size"] == 5000
-        assert strings["biggest"][0]["node"] == cluster.master_of("big").address
+        assert strings["biggest"][0]["node"] == cluster.primary_of("big").address
         assert [row["size"] for row in lists["biggest"]] == [30, 29]
         assert lists["total"] == sum(range(1, 31))
         by_memory = admin("bigkeys", place, "--memory", "--json").must().document

@@ -32,7 +32,7 @@ def test_a_sound_cluster_is_called_so(cluster: LocalCluster) -> None:
         "command": "check",
         "ok": True,
         "error": None,
-        "masters": [node.address for node in cluster.nodes[:3]],
+        "primaries": [node.address for node in cluster.nodes[:3]],
         "replicas": sorted(node.address for node in cluster.nodes[3:]),
         "covered_slots": 16_384,
         "durable": [],
@@ -45,13 +45,13 @@ def test_a_sound_cluster_is_called_so(cluster: LocalCluster) -> None:
 def test_info_counts_keys_slots_and_replicas(cluster: LocalCluster) -> None:
     place = cluster.nodes[5].address
     document = admin("info", place, "--json").must().document
-    masters = document["masters"]
-    assert isinstance(masters, list)
-    assert document["keys"] == 100 == sum(row["keys"] for row in masters)
-    assert sum(row["slots"] for row in masters) == 16384
-    assert [row["replicas"] for row in masters] == [1, 1, 1]
-    assert set(masters[0]) == {"address", "id", "keys", "slots", "slot_ranges", "replicas"}
-    assert "100 keys in 3 masters" in admin("info", place).must().out
+    primaries = document["primaries"]
+    assert isinstance(primaries, list)
+    assert document["keys"] == 100 == sum(row["keys"] for row in primaries)
+    assert sum(row["slots"] for row in primaries) == 16384
+    assert [row["replicas"] for row in primaries] == [1, 1, 1]
+    assert set(primaries[0]) == {"address", "id", "keys", "slots", "slot_ranges", "replicas"}
+    assert "100 keys in 3 primaries" in admin("info", place).must().out
 
 
 def test_the_environment_names_the_cluster(cluster: LocalCluster) -> None:
@@ -67,7 +67,7 @@ def test_call_asks_all_and_tells_each_answer(cluster: LocalCluster) -> None:
     assert [row["reply"] for row in replies] == ["a b"] * 6
     roles = admin("call", place, "ROLE", "--json", "--cluster-only-replicas").must().document
     assert [row["reply"][0] for row in roles["replies"]] == ["slave"] * 3
-    wrong = admin("call", place, "NOSUCH", "--only-masters").must(1)
+    wrong = admin("call", place, "NOSUCH", "--only-primaries").must(1)
     assert wrong.out.count("(error) ERR unknown command") == 3
     assert admin("call", place).must(1).err.count("next:") == 1
     assert (

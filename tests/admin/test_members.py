@@ -56,35 +56,35 @@ def test_a_node_joins_gets_slots_is_drained_and_leaves(
     written = fill(cluster, 300)
     place, new = cluster.nodes[0].address, newcomer.address
     dry = admin("add-node", new, place, "--dry-run", "--json").must().document
-    assert dry["role"] == "master"
+    assert dry["role"] == "primary"
     joined = admin("add-node", new, place, "--json").must().document
     assert joined["id"] == newcomer.node_id
     assert "is already a member" in admin("add-node", new, place).must().err
-    plan = admin("rebalance", place, "--use-empty-masters", "--dry-run", "--json").must().document
+    plan = admin("rebalance", place, "--use-empty-primaries", "--dry-run", "--json").must().document
     assert sum(move["count"] for move in plan["moves"] if move["target"] == new) == 4096
     admin("reshard", place, "--to", new, "--slots", 300, "--yes").must()
     assert newcomer.integer("DBSIZE") > 0
     unasked = admin("del-node", place, new).must(1)
-    assert "owns 300 slots: move them to the other masters?" in unasked.err
+    assert "owns 300 slots: move them to the other primaries?" in unasked.err
     left = admin("del-node", place, newcomer.node_id, "--yes", "--json").must().document
     assert left["slots_moved"] == 300
     assert newcomer.cluster_info()["cluster_known_nodes"] == "1"
     checked = admin("check", place, "--search-multiple-owners").must()
-    assert "3 masters and 0 replicas" in checked.out
+    assert "3 primaries and 0 replicas" in checked.out
     assert_kept(cluster, written)
 
 
-def test_a_replica_joins_changes_its_master_and_leaves(
+def test_a_replica_joins_changes_its_primary_and_leaves(
     cluster: LocalCluster, newcomer: Node
 ) -> None:
     fill(cluster, 50)
     place, new = cluster.nodes[0].address, newcomer.address
     words = ("--cluster-slave", "--cluster-master-id", cluster.nodes[1].node_id)
     joined = admin("add-node", new, place, *words, "--json").must().document
-    assert joined["master"] == cluster.nodes[1].address
+    assert joined["primary"] == cluster.nodes[1].address
     assert newcomer.integer("DBSIZE") == cluster.nodes[1].call("DBSIZE")
     moved = admin("replicate", new, cluster.nodes[2].address, "--json").must().document
-    assert moved["master_id"] == cluster.nodes[2].node_id
+    assert moved["primary_id"] == cluster.nodes[2].node_id
     busy = admin("replicate", cluster.nodes[0].address, cluster.nodes[1].address).must(1)
     assert "owns 5,46" in busy.err
     admin("del-node", place, new, "--yes").must()
@@ -111,16 +111,16 @@ def test_a_lost_node_is_forgotten(cluster: LocalCluster, newcomer: Node) -> None
 
 
 @pytest.mark.parametrize("mix", ["clustrio", "mixed"])
-def test_every_master_is_relieved_in_turn(mix: str) -> None:
+def test_every_primary_is_relieved_in_turn(mix: str) -> None:
     with new_cluster(mix, 3, 1, node_timeout_ms=_CALM_MS) as cluster:
         written = fill(cluster, 50)
         place = cluster.nodes[0].address
-        dry = admin("failover", place, "--all-masters", "--dry-run", "--json").must().document
+        dry = admin("failover", place, "--all-primaries", "--dry-run", "--json").must().document
         assert len(dry["failovers"]) == 3
-        admin("failover", place, "--all-masters", "--yes").must()
+        admin("failover", place, "--all-primaries", "--yes").must()
         roles = [node.info("replication")["role"] for node in cluster.nodes]
         assert roles == ["slave"] * 3 + ["master"] * 3
-        # A replica's own address means that replica; a master's its best one.
+        # A replica's own address means that replica; a primary's its best one.
         admin("failover", place, "--yes").must()
         assert cluster.nodes[0].info("replication")["role"] == "master"
         admin("failover", place, "--node", cluster.nodes[4].node_id, "--yes").must()
@@ -150,7 +150,7 @@ def test_keys_of_a_standalone_server_come_in(settled: LocalCluster) -> None:
         for key, value in written.items():
             ask(server.port, "SET", key, value)
         ask(server.port, "PEXPIRE", "key:1", 3_600_000)
-        busy = settled.master_of("key:2")
+        busy = settled.primary_of("key:2")
         busy.call("SET", "key:2", "another value")
         words = ("import", settled.nodes[0].address, "--from", f"127.0.0.1:{server.port}")
         dry = admin(*words, "--dry-run", "--json").must().document
@@ -164,7 +164,7 @@ def test_keys_of_a_standalone_server_come_in(settled: LocalCluster) -> None:
         assert ask(server.port, "DBSIZE") == 500
         admin(*words, "--replace", "--yes").must()
         assert ask(server.port, "DBSIZE") == 0
-        life_ms = settled.master_of("key:1").call("PTTL", "key:1")
+        life_ms = settled.primary_of("key:1").call("PTTL", "key:1")
         assert isinstance(life_ms, int)
         assert 0 < life_ms <= 3_600_000
         assert_kept(settled, written)

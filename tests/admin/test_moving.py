@@ -34,7 +34,7 @@ def real() -> Iterator[LocalCluster]:
 
 def slots_of(cluster: LocalCluster) -> list[int]:
     """The numbers of slots of the nodes, in their order."""
-    rows = admin("info", cluster.nodes[0].address, "--json").must().document["masters"]
+    rows = admin("info", cluster.nodes[0].address, "--json").must().document["primaries"]
     assert isinstance(rows, list)
     found = {row["address"]: row["slots"] for row in rows}
     return [found[node.address] for node in cluster.nodes]
@@ -81,7 +81,7 @@ def test_rebalance_minds_weights_thresholds_and_loads(real: LocalCluster) -> Non
     plan = admin("rebalance", "--cluster-weight", light, place, "--cluster-simulate").must()
     assert f"{real.nodes[2].address} -> " in plan.out
     written = fill(real, 300, prefix="{one}")
-    heavy = real.master_of("{one}")
+    heavy = real.primary_of("{one}")
     loads = admin("rebalance", place, "--by", "keys", "--dry-run", "--json").must().document
     assert loads["excess"][heavy.address] == 200
     memory = admin("rebalance", place, "--by", "memory", "--dry-run", "--json").must().document
@@ -112,7 +112,7 @@ def test_wishes_that_make_no_sense_are_refused(real: LocalCluster) -> None:
 def test_a_key_that_both_ends_hold_stops_the_move(real: LocalCluster) -> None:
     key = "key"
     slot = slot_of(key)
-    source = real.master_of(key)
+    source = real.primary_of(key)
     target = next(node for node in real.nodes if node is not source)
     source.call("SET", key, "from the source")
     target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.node_id)
@@ -130,7 +130,7 @@ def test_a_key_that_both_ends_hold_stops_the_move(real: LocalCluster) -> None:
 
 def test_equal_values_on_both_ends_do_not(real: LocalCluster) -> None:
     key = "key"
-    source = real.master_of(key)
+    source = real.primary_of(key)
     target = next(node for node in real.nodes if node is not source)
     source.call("SET", key, "value")
     target.call("CLUSTER", "SETSLOT", slot_of(key), "IMPORTING", source.node_id)

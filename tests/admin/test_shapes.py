@@ -40,7 +40,7 @@ def documented() -> dict[str, Shape]:
 def test_the_table_is_understood() -> None:
     shapes = documented()
     assert shapes["info"] == {
-        "masters": {"address", "id", "keys", "slots", "slot_ranges", "replicas"},
+        "primaries": {"address", "id", "keys", "slots", "slot_ranges", "replicas"},
         "keys": set(),
         "keys_per_slot": set(),
     }

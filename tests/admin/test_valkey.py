@@ -32,9 +32,9 @@ def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
 def test_looking(cluster: LocalCluster) -> None:
     fill(cluster, 200)
     place = cluster.nodes[0].address
-    assert "3 masters and 3 replicas" in admin("check", place).must().out
+    assert "3 primaries and 3 replicas" in admin("check", place).must().out
     info = admin("info", place, "--json").must().document
-    assert sum(row["keys"] for row in info["masters"]) == 200
+    assert sum(row["keys"] for row in info["primaries"]) == 200
     rows = admin("nodes", place, "--json").must().document["nodes"]
     assert {row["health"] for row in rows} == {"ok"}
     assert admin("slots", place).must().out.count("slots  ") == 3
@@ -54,7 +54,7 @@ def test_slots_move_and_are_repaired(cluster: LocalCluster) -> None:
     admin("rebalance", second.address, "--threshold", 0, "--yes").must()
     assert_kept(cluster, written)
     slot = slot_of("key:1")
-    owner = cluster.master_of("key:1")
+    owner = cluster.primary_of("key:1")
     other = next(node for node in (first, second, third) if node is not owner)
     other.call("CLUSTER", "SETSLOT", slot, "IMPORTING", owner.node_id)
     owner.call("CLUSTER", "SETSLOT", slot, "MIGRATING", other.node_id)
@@ -75,7 +75,7 @@ def test_members_come_and_go_and_take_over(cluster: LocalCluster) -> None:
         admin("reshard", place, "--to", new, "--slots", 300, "--yes").must()
         assert newcomer.integer("DBSIZE") > 0
         admin("del-node", place, newcomer.node_id, "--yes").must()
-    admin("failover", place, "--all-masters", "--yes").must()
+    admin("failover", place, "--all-primaries", "--yes").must()
     roles = [node.info("replication")["role"] for node in cluster.nodes]
     assert roles == ["slave"] * 3 + ["master"] * 3
     admin("check", place).must()

@@ -108,7 +108,7 @@ async def test_replicas_answer_when_the_primary_does_not() -> None:
 async def test_local_copies_end_while_their_slot_moves() -> None:
     rows = {1: "old"}
     with LocalCluster(2, 0, seed=1) as cluster:
-        source = cluster.master_of("k:1")
+        source = cluster.primary_of("k:1")
         target = next(node for node in cluster.nodes if node is not source)
         slot = key_slot(b"k:1")
         target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.node_id)

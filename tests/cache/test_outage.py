@@ -34,7 +34,7 @@ async def test_functions_load_by_themselves_until_the_server_is_back() -> None:
             return id
 
         async with cache:
-            cluster.kill(0)
+            cluster.kill(1)
             async with trio.open_nursery() as nursery:
                 for _ in range(100):
                     nursery.start_soon(value, 1)
@@ -45,7 +45,7 @@ async def test_functions_load_by_themselves_until_the_server_is_back() -> None:
             assert (await value.explain(1))[1] == "loaded without the cache, which does not answer"
             with pytest.raises(UnavailableError):
                 await value.forget(1)
-            cluster.restart(0)
+            cluster.restart(1)
             await until_source(value, 1, "fresh")
 
 

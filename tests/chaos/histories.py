@@ -64,9 +64,9 @@ def probe(moment_ms: float, node: int = 0, outcome: str = OK) -> Operation:
 
 
 def view(
-    node: int, start_ms: float, end_ms: float, *, role: str = "master", is_ok: bool = True
+    node: int, start_ms: float, end_ms: float, *, role: str = "primary", is_ok: bool = True
 ) -> ViewSpan:
-    slots = ((0, 16383),) if role == "master" else ()
+    slots = ((0, 16383),) if role == "primary" else ()
     return ViewSpan(node, start_ms, end_ms, role, is_ok, 1, slots, "owners")
 
 

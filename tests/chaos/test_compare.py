@@ -43,7 +43,7 @@ def story(left: list[int], taken_over_ms: float = 2500) -> History:
         ],
         [final("k", list(left))],
         [fault("kill", 1000, 3000)],
-        [view(0, 0, 990), view(3, 0, taken_over_ms - 10, role="slave"), view(3, 2500, 4000)],
+        [view(0, 0, 990), view(3, 0, taken_over_ms - 10, role="replica"), view(3, 2500, 4000)],
     )
 
 

@@ -50,7 +50,7 @@ split_brain_s = 0.5
 
 def test_a_full_plan_is_understood() -> None:
     plan = parse_plan_untrusted(FULL)
-    assert (plan.duration_s, plan.node_timeout_ms, plan.masters) == (20, 500, 3)
+    assert (plan.duration_s, plan.node_timeout_ms, plan.primaries) == (20, 500, 3)
     assert plan.options == {"appendonly": "yes", "hz": "50"}
     assert [(w.kind, w.clients, w.wait_replicas) for w in plan.workloads] == [("append", 2, 1)]
     cut, slow = plan.faults
@@ -80,7 +80,7 @@ def test_without_a_workload_all_kinds_are_at_work() -> None:
         ("name = 'x'\ncolour = 'red'", "unknown entry 'colour'"),
         ("name = 'x'\nduration_s = 'long'", "a number is wanted"),
         ("name = 'x'\nduration_s = 0", "not in 0.5"),
-        ("name = 'x'\nmasters = 2.5", "a whole number is wanted"),
+        ("name = 'x'\nprimaries = 2.5", "a whole number is wanted"),
         ("name = 'x'\nseed = true", "a number is wanted"),
         ("name = 'x'\nworkload = 3", "a list of tables is wanted"),
         ("name = 'x'\n[[workload]]\nkind = 'queue'", "'queue' is none of register"),

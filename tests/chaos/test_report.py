@@ -35,7 +35,7 @@ def story() -> History:
         ],
         [final("<k>", [1])],
         [fault("kill", 1000, 3000)],
-        [view(0, 0, 990), view(3, 0, 2400, role="slave"), view(3, 2500, 4000)],
+        [view(0, 0, 990), view(3, 0, 2400, role="replica"), view(3, 2500, 4000)],
     )
     made.notes.append("<b>nothing</b> & more")
     return made

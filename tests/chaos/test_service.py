@@ -94,7 +94,7 @@ def test_changes_of_owner() -> None:
         (view(0, 0, 100), view(3, 50, 200), [(50, 100, 0, 3)]),
         (view(0, 0, 100), view(3, 100, 200), []),
         (view(0, 0, 100, is_ok=False), view(3, 50, 200), []),
-        (view(0, 0, 100), view(3, 50, 200, role="slave"), []),
+        (view(0, 0, 100), view(3, 50, 200, role="replica"), []),
         (
             evolve(view(0, 0, 100), slots=((0, 10),)),
             evolve(view(3, 50, 200), slots=((11, 20),)),
@@ -193,7 +193,7 @@ def test_a_view_lasts_from_its_first_answer_to_the_last_question() -> None:
         (490, 300, ((0, 5),)),
         (700, 500, ((6, 9),)),
     ):
-        seen = ViewSpan(0, answered_ms, answered_ms, "master", is_ok=True, slots=slots)
+        seen = ViewSpan(0, answered_ms, answered_ms, "primary", is_ok=True, slots=slots)
         observer.on_view(seen, asked_ms)
     observer.end()
     assert [(each.start_ms, each.end_ms) for each in made.views] == [(180, 300), (700, 700)]

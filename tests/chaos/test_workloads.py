@@ -68,8 +68,8 @@ def test_sets_come_in_order() -> None:
     assert read_value("transaction", [b"OK", [[b"1"], [b"1"]]]) == [[1], [1]]
 
 
-@pytest.mark.parametrize("masters", [1, 3, 5])
-def test_each_shard_has_a_probe(masters: int) -> None:
-    keys = probe_keys(masters)
-    for key, slots in zip(keys, slot_ranges(masters), strict=True):
+@pytest.mark.parametrize("primaries", [1, 3, 5])
+def test_each_shard_has_a_probe(primaries: int) -> None:
+    keys = probe_keys(primaries)
+    for key, slots in zip(keys, slot_ranges(primaries), strict=True):
         assert key_slot(key.encode()) in slots

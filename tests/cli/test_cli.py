@@ -107,7 +107,7 @@ def test_a_key_is_explained(shell: Shell, cluster: LocalCluster) -> None:
     shell("SET", SECOND, "hello", "EX", "100")
     facts = json.loads(shell("--json", "explain", SECOND))
     assert facts["slot"] == key_slot(SECOND.encode())
-    assert facts["owner"] == cluster.nodes[1].address
+    assert facts["primary"] == cluster.nodes[1].address
     assert facts["type"] == "string"
     assert 0 < facts["expires_in_s"] <= 100
     assert facts["hash_tag"] is None

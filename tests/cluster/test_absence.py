@@ -21,7 +21,7 @@ SCRIPT_S = 8.0
 
 
 def not_replaced(heir: Node) -> str:
-    return "" if heir.role == "master" else "it is a replica"
+    return "" if heir.role == "primary" else "it is a replica"
 
 
 def first_reply(connection: socket.socket) -> bytes:

@@ -39,7 +39,7 @@ def values(node: Node) -> list[object]:
 
 def test_keys_stay_in_their_databases(cluster: LocalCluster) -> None:
     slot = key_slot(KEY.encode())
-    owner = cluster.master_of(KEY)
+    owner = cluster.primary_of(KEY)
     for database in DATABASES:
         with closing(owner.connect(database)) as connection:
             connection.call("SET", KEY, database)

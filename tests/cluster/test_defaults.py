@@ -70,14 +70,14 @@ def cluster_command(*words: object) -> Result:
 
 
 @contextmanager
-def created(folder: Path, directive: str, masters: int, replicas: int) -> Iterator[list[Server]]:
+def created(folder: Path, directive: str, primaries: int, replicas: int) -> Iterator[list[Server]]:
     found = re.search(r"^# node\.conf\n[^`]+", PAGE.read_text(encoding="utf-8"), re.MULTILINE)
     assert found is not None
     conf = folder / "node.conf"
     conf.write_text(f"{found[0]}cluster-node-timeout {NODE_TIMEOUT_MS}\n{directive}\n")
     with ExitStack() as stack:
         servers = []
-        for _ in range(masters * (1 + replicas)):
+        for _ in range(primaries * (1 + replicas)):
             reserved = reserve_port()
             stack.callback(reserved.release)
             servers.append(Server(conf, reserved.port))
@@ -94,7 +94,7 @@ def connect(server: Server, *, knows_clusters: bool) -> redis.Redis | redis.Redi
 
 
 @pytest.mark.parametrize(
-    ("directive", "masters", "replicas"),
+    ("directive", "primaries", "replicas"),
     [
         pytest.param("", 3, 1, id="plain"),
         pytest.param("cluster-forward yes", 3, 1, id="forwarding"),
@@ -103,7 +103,7 @@ def connect(server: Server, *, knows_clusters: bool) -> redis.Redis | redis.Redi
     ],
 )
 def test_a_cluster_keeps_its_data_through_a_failover_and_a_restart(
-    tmp_path: Path, directive: str, masters: int, replicas: int
+    tmp_path: Path, directive: str, primaries: int, replicas: int
 ) -> None:
     is_durable, knows_clusters = "durable" in directive, "forward" not in directive
     written: dict[str, bytes] = {}
@@ -118,10 +118,10 @@ def test_a_cluster_keeps_its_data_through_a_failover_and_a_restart(
     def wait_until_in_order() -> None:
         wait_for(lambda: cluster_command("check", servers[-1].address).code == 0)
 
-    with created(tmp_path, directive, masters, replicas) as servers:
+    with created(tmp_path, directive, primaries, replicas) as servers:
         first = servers[0]
         shards = cluster_command("check", first.address, "--json").must().document["durable"]
-        assert [shard["members"] for shard in shards] == [1 + replicas] * masters * is_durable
+        assert [shard["members"] for shard in shards] == [1 + replicas] * primaries * is_durable
         if is_durable and replicas == 1:
             wait_for(lambda: all(server.client.info()["durable_witness"] for server in servers))
         check_and_write("before")
@@ -129,7 +129,7 @@ def test_a_cluster_keeps_its_data_through_a_failover_and_a_restart(
             sent = first.client.info("replication")["master_repl_offset"]
             wait_for(lambda: first.client.info("replication")["slave0"]["offset"] >= sent)
         first.kill()
-        wait_for(lambda: sum(server.role == "master" for server in servers[1:]) == masters)
+        wait_for(lambda: sum(server.role == "master" for server in servers[1:]) == primaries)
         first.start()
         wait_for(lambda: first.role == "slave")
         wait_until_in_order()

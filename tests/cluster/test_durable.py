@@ -29,7 +29,7 @@ def wait_for_copies(cluster: LocalCluster, members: int, *, has_witness: bool = 
     """Return when each shard is complete, and all its members have all data."""
 
     def is_complete() -> bool:
-        shards = [shard_of(node) for node in cluster.nodes if node.role == "master"]
+        shards = [shard_of(node) for node in cluster.nodes if node.role == "primary"]
         return all(
             (shard.get("durable_members"), shard.get("durable_copies")) == (str(members),) * 2
             and shard["durable_witness"] == str(int(has_witness))
@@ -42,13 +42,13 @@ def wait_for_copies(cluster: LocalCluster, members: int, *, has_witness: bool = 
 @pytest.fixture
 def cluster() -> Iterator[LocalCluster]:
     """One shard of three nodes."""
-    with LocalCluster(masters=1, replicas=2, mode="processes", options=DURABLE) as cluster:
+    with LocalCluster(primaries=1, replicas=2, mode="processes", options=DURABLE) as cluster:
         wait_for_copies(cluster, 3)
         yield cluster
 
 
 def primary_of(cluster: LocalCluster) -> Node:
-    return next(node for node in cluster.nodes if node.is_running and node.role == "master")
+    return next(node for node in cluster.nodes if node.is_running and node.role == "primary")
 
 
 def test_nothing_is_lost_when_the_primary_dies_stands_still_or_is_cut_off(
@@ -109,7 +109,7 @@ def test_a_shard_survives_kill_9_of_all_its_nodes(cluster: LocalCluster, policy:
 
 
 def test_two_nodes_and_a_witness_survive_the_loss_of_one() -> None:
-    with LocalCluster(masters=3, replicas=1, mode="processes", options=DURABLE) as cluster:
+    with LocalCluster(primaries=3, replicas=1, mode="processes", options=DURABLE) as cluster:
         wait_for_copies(cluster, 2, has_witness=True)
         with Appenders(cluster.nodes) as clients:
             clients.wait_for_more()
@@ -134,7 +134,7 @@ def test_a_primary_with_a_full_disk_hands_over(cluster: LocalCluster) -> None:
     with client_of(first) as client:
         client.send("SET", "other", "value")
         cluster.wait_for_failover(first)
-    second = next(node for node in cluster.nodes if node is not first and node.role == "master")
+    second = next(node for node in cluster.nodes if node is not first and node.role == "primary")
     wait_for(lambda: shard_of(second).get("durable_lease_ms", "0") != "0")
     assert second.call("APPEND", "key", "s") == 6
 
@@ -159,14 +159,14 @@ def test_a_primary_keeps_room_for_its_members_or_steps_down(cluster: LocalCluste
         # Clients on the members' own host can take that room.
         first.call("CONFIG", "SET", "maxclients", 1)
         first.call("CLIENT", "KILL", "TYPE", "replica")
-        wait_for(lambda: any(node.role == "master" for node in others))
+        wait_for(lambda: any(node.role == "primary" for node in others))
     assert "steps down, because its replicas cannot connect to it" in first.log()
 
 
 def test_the_mode_begins_and_ends_on_running_nodes() -> None:
     # With `always`, replies are held before and afterwards, too, for another reason.
     options = {"appendonly": "yes", "appendfsync": "always"}
-    with LocalCluster(masters=1, replicas=2, mode="processes", options=options) as cluster:
+    with LocalCluster(primaries=1, replicas=2, mode="processes", options=options) as cluster:
         primary, *replicas = cluster.nodes
         primary.call("SET", "key", "value")
         for node in (*replicas, primary):
@@ -186,7 +186,7 @@ def test_the_mode_begins_and_ends_on_running_nodes() -> None:
 
 
 def test_a_replica_that_stayed_in_the_mode_joins_the_next_shard_of_its_primary() -> None:
-    with LocalCluster(masters=1, replicas=1, mode="processes", options=DURABLE) as cluster:
+    with LocalCluster(primaries=1, replicas=1, mode="processes", options=DURABLE) as cluster:
         primary, replica = cluster.nodes
         wait_for(lambda: shard_of(replica).get("durable_members") == "2")
         primary.call("CONFIG", "SET", "cluster-durable", "no")
@@ -198,7 +198,7 @@ def test_a_replica_that_stayed_in_the_mode_joins_the_next_shard_of_its_primary()
 def test_a_durable_shard_beside_redis_nodes() -> None:
     redis = dict.fromkeys((1, 2, 4, 5), "redis-server")
     with LocalCluster(
-        masters=3, replicas=1, mode="processes", options=DURABLE, server=redis
+        primaries=3, replicas=1, mode="processes", options=DURABLE, server=redis
     ) as cluster:
         primary, replica = cluster.nodes[0], cluster.nodes[3]
         wait_for(lambda: shard_of(primary).get("durable_copies") == "2")
@@ -226,7 +226,7 @@ def test_a_node_without_a_log_or_a_cluster_does_not_start(
 
 
 def test_only_the_primary_changes_data(cluster: LocalCluster) -> None:
-    replica = next(node for node in cluster.nodes if node.role != "master")
+    replica = next(node for node in cluster.nodes if node.role != "primary")
     replica.call("CONFIG", "SET", "replica-read-only", "no")
     with pytest.raises(CallError, match="READONLY"):
         replica.call("FLUSHALL")

@@ -25,7 +25,7 @@ def outcome(node: Node, *words: str) -> object:
 
 
 def test_two_shards_do_not_serve_the_same_slot() -> None:
-    with LocalCluster(masters=2, replicas=0, mode="processes", options=DURABLE) as cluster:
+    with LocalCluster(primaries=2, replicas=0, mode="processes", options=DURABLE) as cluster:
         taker, lost = cluster.nodes
         lost_id = lost.node_id
         wait_for(lambda: outcome(lost, "RPUSH", "list", "old", "old") == 2)

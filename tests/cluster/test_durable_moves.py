@@ -23,7 +23,7 @@ FIRST_HALF = range(8192)
 @pytest.fixture
 def cluster() -> Iterator[LocalCluster]:
     """Two shards of three nodes."""
-    with LocalCluster(masters=2, replicas=2, mode="processes", options=DURABLE) as cluster:
+    with LocalCluster(primaries=2, replicas=2, mode="processes", options=DURABLE) as cluster:
         wait_for_copies(cluster, 3)
         yield cluster
 
@@ -70,7 +70,7 @@ def test_primaries_die_while_slots_move(cluster: LocalCluster) -> None:
     with Appenders(cluster.nodes) as clients:
         for victim in (0, 1):
             clients.wait_for_more()
-            ends = cluster.master_of_slot(0), cluster.master_of_slot(16_383)
+            ends = cluster.primary_of_slot(0), cluster.primary_of_slot(16_383)
             first = 1 + 2000 * victim
             start(*ends, first, first + 1999)
             wait_for(partial(has_copied, ends[0]))

@@ -71,7 +71,7 @@ def folder(killed: Path, tmp_path: Path) -> Path:
 
 @pytest.fixture
 def cluster() -> Iterator[LocalCluster]:
-    with LocalCluster(masters=1, replicas=2, mode="processes", options=DURABLE) as cluster:
+    with LocalCluster(primaries=1, replicas=2, mode="processes", options=DURABLE) as cluster:
         wait_for_copies(cluster, 3)
         yield cluster
 

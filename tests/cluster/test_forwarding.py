@@ -195,7 +195,7 @@ def test_a_transaction_fails_if_others_have_changed_a_watched_key(
 ) -> None:
     for key in KEYS:
         client.pipeline([[b"WATCH", key.encode()], [b"MULTI"], [b"INCR", key.encode()]])
-        cluster.master_of(key).call("SET", key, 5)
+        cluster.primary_of(key).call("SET", key, 5)
         assert client.call("EXEC").value is None
         assert client.call("GET", key) == bulk("5")
 
@@ -206,7 +206,7 @@ def test_a_client_can_wait_for_elements_on_other_nodes(
     for key in KEYS:
         client.send("BLPOP", key, 0)
         client.send("GET", "after")
-        owner = cluster.master_of(key)
+        owner = cluster.primary_of(key)
         wait_for(partial(has_blocked_clients, owner, 1))
         owner.call("RPUSH", key, "element")
         assert client.read() == array(bulk(key), bulk("element"))
@@ -220,7 +220,7 @@ def test_a_client_can_wait_for_the_first_of_several_keys(
     client.send("GET", "after")
     wait_for(partial(has_blocked_clients, cluster.nodes[0], 1))
     for key in KEYS[1:]:
-        cluster.master_of(key).call("RPUSH", key, "element")
+        cluster.primary_of(key).call("RPUSH", key, "element")
     reply = client.read()
     assert reply in [array(bulk(key), bulk("element")) for key in KEYS[1:]]
     assert client.read().value is None
@@ -229,7 +229,7 @@ def test_a_client_can_wait_for_the_first_of_several_keys(
 
 def test_a_node_forgets_clients_that_hang_up(cluster: LocalCluster) -> None:
     key = KEYS[1]
-    owner = cluster.master_of(key)
+    owner = cluster.primary_of(key)
     assert owner is not cluster.nodes[0]
     owner.call("DEL", key)
     with closing(RawClient("127.0.0.1", cluster.nodes[0].port)) as client:
@@ -239,10 +239,10 @@ def test_a_node_forgets_clients_that_hang_up(cluster: LocalCluster) -> None:
 
 
 def test_clients_that_know_clusters_get_redirects(client: RawClient, cluster: LocalCluster) -> None:
-    key = next(key for key in KEYS if cluster.master_of(key) is not cluster.nodes[0])
+    key = next(key for key in KEYS if cluster.primary_of(key) is not cluster.nodes[0])
     assert client.call("GET", key).value is None
     assert client.call("READWRITE") == OK
-    owner = cluster.master_of(key)
+    owner = cluster.primary_of(key)
     assert client.call("GET", key) == error(
         f"MOVED {key_slot(key.encode())} 127.0.0.1:{owner.port}"
     )
@@ -252,8 +252,8 @@ def test_clients_that_know_clusters_get_redirects(client: RawClient, cluster: Lo
 
 def test_a_migrated_key_is_not_forwarded_back(client: RawClient, cluster: LocalCluster) -> None:
     target = cluster.nodes[0]
-    key = next(key for key in KEYS if cluster.master_of(key) is not target)
-    owner = cluster.master_of(key)
+    key = next(key for key in KEYS if cluster.primary_of(key) is not target)
+    owner = cluster.primary_of(key)
     moved = f"MOVED {key_slot(key.encode())} 127.0.0.1:{owner.port}"
     assert client.call("SET", key, "v") == OK
     # This client has a link to the owner by now, so its requests take the short way.
@@ -293,7 +293,7 @@ def test_keys_are_found_while_their_slot_moves(protocol: int) -> None:
         keys = [b"{b}%d" % number for number in range(6)]
         slot = key_slot(keys[0])
         client.pipeline([[b"SET", key, key] for key in keys])
-        source = cluster.master_of("b")
+        source = cluster.primary_of("b")
         target = next(node for node in cluster.nodes[1:] if node is not source)
         target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.node_id)
         source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", target.node_id)
@@ -315,8 +315,8 @@ def test_a_failover_is_only_a_pause() -> None:
         LocalCluster(3, 1, options={"cluster-forward": "yes"}) as cluster,
         closing(RawClient("127.0.0.1", cluster.nodes[0].port)) as client,
     ):
-        key = next(key for key in KEYS if cluster.master_of(key) is not cluster.nodes[0])
-        owner = cluster.master_of(key)
+        key = next(key for key in KEYS if cluster.primary_of(key) is not cluster.nodes[0])
+        owner = cluster.primary_of(key)
         assert client.call("SET", key, "value") == OK
         owner.call("WAIT", 1, 10_000)
         owner.kill()

@@ -52,7 +52,7 @@ def test_jobs_are_done_although_a_primary_fails(tmp_path: Path) -> None:
         for name in LIBRARIES:
             workers.enter_context(program(tmp_path, port, name))
         assert results.readline() == "ready\n"
-        owner = cluster.master_of("{jobs}")
+        owner = cluster.primary_of("{jobs}")
         with closing(RawClient("127.0.0.1", owner.port)) as client:
             client.pipeline([[b"SET", b"{jobs}", b""], [b"WAIT", b"1", b"10000"]])
         owner.kill()

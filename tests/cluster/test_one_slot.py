@@ -140,7 +140,7 @@ def test_a_failover_looks_like_a_restart(kind: str) -> None:
     """Connections end if a request is in doubt or messages are lost; new ones wait."""
     with start_cluster(kind, 1, 1000) as cluster:
         owner, second = cluster.nodes[:2]
-        name = next(key for key in KEYS if cluster.master_of(key) is owner)
+        name = next(key for key in KEYS if cluster.primary_of(key) is owner)
         places = [f"127.0.0.1:{node.port}" for node in (owner, second)]
         with (
             proxy_of("--one-slot", name, *places) as port,

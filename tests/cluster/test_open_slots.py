@@ -56,7 +56,7 @@ def finish(nodes: list[Node], slot: int, source: Node, target: Node) -> None:
     """Move the rest, and see that all is there."""
     source.call("MIGRATE", "127.0.0.1", target.port, "", 0, 20_000, "KEYS", *KEYS[20:])
     for node in (target, *nodes):
-        if node.role == "master":
+        if node.role == "primary":
             node.call("CLUSTER", "SETSLOT", slot, "NODE", target.node_id)
     settle(nodes)
     assert [target.call("GET", key) for key in KEYS] == [key.encode() for key in KEYS]

@@ -91,7 +91,7 @@ def test_a_failover_is_only_a_pause(kind: str) -> None:
             proxy_of(f"127.0.0.1:{first.port}", f"127.0.0.1:{second.port}") as port,
             closing(RawClient("127.0.0.1", port, timeout_s=120)) as client,
         ):
-            key = next(key for key in KEYS if cluster.master_of(key) is first)
+            key = next(key for key in KEYS if cluster.primary_of(key) is first)
             assert client.call("SET", key, "value") == OK
             first.call("WAIT", 1, 10_000)
             first.kill()

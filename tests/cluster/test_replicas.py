@@ -342,6 +342,6 @@ def test_a_primary_hands_over_before_it_shuts_down() -> None:
             survivors = [node for node in nodes if node is not old]
             wait_until("gone", lambda: "it runs" if old.is_running else "", survivors)
         # There was no time without a primary, so nobody was ever considered failing.
-        assert new.role == "master"
+        assert new.role == "primary"
         assert "cluster_state:ok" in new.text("CLUSTER", "INFO")
         assert new.call("GET", key) == b"value"

@@ -32,7 +32,7 @@ pytestmark = pytest.mark.slow
 
 def assert_settled(nodes: Sequence[Node], key_count: int) -> None:
     settle(nodes)
-    primaries = [node for node in nodes if node.role == "master"]
+    primaries = [node for node in nodes if node.role == "primary"]
     counts = [slot_counts(node) for node in primaries]
     assert [sum(each) for each in counts] == [node.integer("DBSIZE") for node in primaries]
     assert sum(map(sum, counts)) == key_count

@@ -104,7 +104,7 @@ def test_a_slow_node_takes_longer_and_is_not_replaced(
 
 def test_a_reply_can_be_written_beforehand(cluster: RemoteCluster, local: LocalCluster) -> None:
     cluster.say("key", "TRYAGAIN", command="GET")
-    owner = local.master_of("key")
+    owner = local.primary_of("key")
     with pytest.raises(CallError, match="TRYAGAIN"):
         owner.call("GET", "key")
     assert owner.call("GET", "key") is None
@@ -135,7 +135,7 @@ def test_a_new_node_takes_its_share_of_the_slots(
             moved += sum(last - first + 1 for first, last in ranges)
             if moved >= 4095:
                 break
-    cluster.add_node(copy_of=7)
+    cluster.add_node(replica_of=7)
     role = cluster.wait_for("role")
     assert (role["n"], role["of"], role["why"]) == (8, 7, "ordered")
     assert cluster.wait_for("ready")["n"] == 8

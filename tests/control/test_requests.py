@@ -48,7 +48,7 @@ def read(
         ("POST", "/nodes/3/slow", b'{"ms": 50}', NodeOrder(3, "slow", 50)),
         ("POST", "/nodes/3/slow", b"{}", NodeOrder(3, "slow", 200)),
         ("POST", "/nodes", b"{}", AddNode(None)),
-        ("POST", "/nodes", b'{"copy_of": 4}', AddNode(4)),
+        ("POST", "/nodes", b'{"replica_of": 4}', AddNode(4)),
         ("POST", "/slots/move", b'{"from": 1, "to": 3, "count": 1000}', MoveSlots(1, 3, 1000)),
         (
             "POST",

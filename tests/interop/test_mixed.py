@@ -164,7 +164,7 @@ def test_each_kind_goes_on_with_the_nodes_conf_of_the_other() -> None:
     redis = "redis-server"
     with LocalCluster(
         *(3, 1),
-        server={1: redis, 4: redis},
+        server={2: redis, 5: redis},
         mode="processes",
         node_timeout_ms=TIMEOUT_MS,
         relayed=False,

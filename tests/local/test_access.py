@@ -36,16 +36,16 @@ def test_addresses_have_one_form(cluster: LocalCluster) -> None:
 
 
 def test_errors_say_what_exists(cluster: LocalCluster) -> None:
-    with pytest.raises(LocalClusterError, match="no nodes\\[99\\]: the indexes are 0 to 3"):
-        cluster.kill(99)
+    with pytest.raises(LocalClusterError, match="no node 0: the nodes are 1 to 4"):
+        cluster.kill(0)
     with pytest.raises(LocalClusterError, match="a key is text or bytes, not 5"):
-        cluster.master_of(5)  # type: ignore[arg-type]
+        cluster.primary_of(5)  # type: ignore[arg-type]
     with pytest.raises(LocalClusterError, match="Did you mean 'TRYAGAIN'"):
         cluster.script("TRYAGIN", key="a")
     with pytest.raises(LocalClusterError, match="'redis-serverx' is not on the PATH"):
         LocalCluster(server="redis-serverx")
     with pytest.raises(LocalClusterError, match="not running"):
-        LocalCluster().kill(0)
+        LocalCluster().kill(1)
 
 
 def test_a_missing_client_library_is_named(

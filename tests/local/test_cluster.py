@@ -50,7 +50,7 @@ def test_it_serves_and_all_see_the_same(cluster: LocalCluster, client: "RedisClu
     assert snapshot.is_agreed
     assert len(snapshot.views) == 6
     assert str(snapshot).count("state ok") == 6
-    assert {cluster.master_of(f"key{number}").index for number in range(20)} == {0, 1, 2}
+    assert {cluster.primary_of(f"key{number}").index for number in range(20)} == {0, 1, 2}
 
 
 def test_a_reset_takes_the_data_and_leaves_the_connections(
@@ -63,8 +63,9 @@ def test_a_reset_takes_the_data_and_leaves_the_connections(
     assert [node.pid for node in cluster.nodes] == pids
 
 
-def test_replicas_are_told_by_their_master(cluster: LocalCluster) -> None:
-    assert cluster.replicas_of(1) == [cluster.nodes[4]]
+def test_replicas_are_told_by_their_primary(cluster: LocalCluster) -> None:
+    assert cluster.replicas_of(2) == [cluster.node(5)]
+    assert (cluster.node(5).number, cluster.node(5).folder.name) == (5, "node-5")
 
 
 # ---- lives ---------------------------------------------------------------------------------------
@@ -73,7 +74,7 @@ def test_replicas_are_told_by_their_master(cluster: LocalCluster) -> None:
 def test_a_killed_node_is_down_and_comes_back_at_its_port(
     cluster: LocalCluster, client: "RedisCluster"
 ) -> None:
-    replica = cluster.kill(5)
+    replica = cluster.kill(6)
     assert not replica.is_running
     with pytest.raises(NodeDownError):
         replica.call("PING")
@@ -86,58 +87,58 @@ def test_a_killed_node_is_down_and_comes_back_at_its_port(
 
 
 def test_a_paused_node_is_found_dead_and_comes_back(cluster: LocalCluster) -> None:
-    node = cluster.pause(3)
+    node = cluster.pause(4)
     with socket.create_connection(("127.0.0.1", node.port), 30) as connection:
         # The connection is accepted, but there is no answer.
         connection.sendall(b"PING\r\n")
-        cluster.wait_for(lambda: "fail" in health(cluster, 0, 3), "node 3 is failed")
+        cluster.wait_for(lambda: "fail" in health(cluster, 1, 4), "node 4 is failed")
         cluster.resume(node)
         assert connection.recv(100).startswith(b"+PONG")
-    cluster.wait_for(lambda: health(cluster, 0, 3) == "", "node 3 is well")
+    cluster.wait_for(lambda: health(cluster, 1, 4) == "", "node 4 is well")
 
 
 def health(cluster: LocalCluster, viewer: int, seen: int) -> str:
-    lines = cluster.nodes[viewer].lines().values()
-    address = cluster.nodes[seen].address
+    lines = cluster.node(viewer).lines().values()
+    address = cluster.node(seen).address
     return next(line.health for line in lines if str(line.address) == address)
 
 
 def test_a_node_stopped_in_good_order_leaves_its_files(cluster: LocalCluster) -> None:
-    node = cluster.stop(4)
+    node = cluster.stop(5)
     assert "bye bye" in node.log()
     cluster.restart(node)
     cluster.wait_for_ok()
 
 
 def test_a_reset_brings_back_nodes_roles_and_slots(cluster: LocalCluster) -> None:
-    cluster.kill(0)
-    cluster.pause(1)
-    cluster.partition(2, [3, 4, 5])
+    cluster.kill(1)
+    cluster.pause(2)
+    cluster.partition(3, [4, 5, 6])
     cluster.reset()
     assert cluster.snapshot().is_agreed
-    assert [cluster.master_of_slot(slot).index for slot in (0, 6000, 16_383)] == [0, 1, 2]
+    assert [cluster.primary_of_slot(slot).index for slot in (0, 6000, 16_383)] == [0, 1, 2]
 
 
 # ---- failover ------------------------------------------------------------------------------------
 
 
-def test_the_key_of_a_killed_master_is_read_after_failover(
+def test_the_key_of_a_killed_primary_is_read_after_failover(
     cluster: LocalCluster, client: "RedisCluster"
 ) -> None:
     client.set("key", "value")
-    cluster.master_of("key").call("WAIT", 1, 5000)
-    lost = cluster.kill(cluster.master_of("key"))
+    cluster.primary_of("key").call("WAIT", 1, 5000)
+    lost = cluster.kill(cluster.primary_of("key"))
     cluster.wait_for_failover(lost)
     assert client.get("key") == b"value"
     cluster.restart(lost)
     cluster.wait_for_ok()
-    assert cluster.master_of("key") is not lost
+    assert cluster.primary_of("key") is not lost
 
 
-def test_a_master_cut_off_from_all_others_is_replaced_and_gives_way(
+def test_a_primary_cut_off_from_all_others_is_replaced_and_gives_way(
     cluster: LocalCluster, client: "RedisCluster"
 ) -> None:
-    lost = cluster.master_of("key")
+    lost = cluster.primary_of("key")
     cluster.isolate(lost)
     cluster.wait_for_failover(lost)
     # It serves nobody, once it knows that it is alone.
@@ -145,25 +146,25 @@ def test_a_master_cut_off_from_all_others_is_replaced_and_gives_way(
     client.set("key", "value")
     cluster.heal()
     cluster.wait_for_ok()
-    assert cluster.master_of("key") is not lost
+    assert cluster.primary_of("key") is not lost
     assert client.get("key") == b"value"
 
 
-def test_a_manual_failover_makes_the_replica_the_master(cluster: LocalCluster) -> None:
-    replica = cluster.replicas_of(cluster.master_of("key"))[0]
+def test_a_manual_failover_makes_the_replica_the_primary(cluster: LocalCluster) -> None:
+    replica = cluster.replicas_of(cluster.primary_of("key"))[0]
     cluster.failover(replica)
     cluster.wait_for_ok()
-    assert cluster.master_of("key") is replica
+    assert cluster.primary_of("key") is replica
 
 
 # ---- links ---------------------------------------------------------------------------------------
 
 
 def test_a_one_way_cut_is_felt_by_who_hears_nothing_and_heals(cluster: LocalCluster) -> None:
-    cluster.partition(0, 1, one_way=True)
-    cluster.wait_for(lambda: "fail" in health(cluster, 1, 0), "1 suspects 0")
-    assert health(cluster, 2, 0) != "fail"
-    cluster.heal(0, 1)
+    cluster.partition(1, 2, one_way=True)
+    cluster.wait_for(lambda: "fail" in health(cluster, 2, 1), "2 suspects 1")
+    assert health(cluster, 3, 1) != "fail"
+    cluster.heal(1, 2)
     cluster.wait_for_ok()
 
 
@@ -194,22 +195,22 @@ def test_clients_can_be_cut_off_and_slowed(cluster: LocalCluster) -> None:
 
 def test_an_empty_slot_moves(cluster: LocalCluster, client: "RedisCluster") -> None:
     slot = key_slot(b"key")
-    target = next(node for node in cluster.nodes[:3] if node is not cluster.master_of("key"))
+    target = next(node for node in cluster.nodes[:3] if node is not cluster.primary_of("key"))
     assert cluster.migrate(slot, target) == 0
-    assert cluster.master_of("key") is target
+    assert cluster.primary_of("key") is target
     assert client.set("key", "value")
 
 
 def test_a_slot_moves_with_its_keys(cluster: LocalCluster, client: "RedisCluster") -> None:
     for number in range(250):
         client.set(f"{{key}}{number}", number)
-    target = next(node for node in cluster.nodes[:3] if node is not cluster.master_of("key"))
+    target = next(node for node in cluster.nodes[:3] if node is not cluster.primary_of("key"))
     assert cluster.migrate(key_slot(b"key"), target) == 250
     assert client.get("{key}249") == b"249"
 
 
 def test_replies_written_beforehand_are_given_once(cluster: LocalCluster) -> None:
-    owner = cluster.master_of("key")
+    owner = cluster.primary_of("key")
     if is_real(cluster):
         with pytest.raises(NotSupportedError):
             cluster.script("TRYAGAIN", key="key")
@@ -235,7 +236,7 @@ def test_redis_py_hides_what_a_script_says(cluster: LocalCluster, client: "Redis
     if is_real(cluster):
         pytest.skip("a real server says what it wants")
     client.set("key", "value")
-    other = next(node for node in cluster.nodes[:3] if node is not cluster.master_of("key"))
+    other = next(node for node in cluster.nodes[:3] if node is not cluster.primary_of("key"))
     cluster.open_slot(key_slot(b"key"), other)
     cluster.script("TRYAGAIN", command="get", key="key")
     assert client.get("key") == b"value"
@@ -248,7 +249,7 @@ def test_who_waits_in_vain_hears_what_everybody_saw(cluster: LocalCluster) -> No
     with pytest.raises(WaitTimeoutError, match=r"pigs fly.*not yet\n(node \d: .*\n?){6}"):
         cluster.wait_for(lambda: False, "pigs fly", timeout_s=0.05)
     with pytest.raises(WaitTimeoutError, match="still sees slots at"):
-        cluster.wait_for_failover(0, timeout_s=0.05)
+        cluster.wait_for_failover(1, timeout_s=0.05)
 
 
 def test_what_cannot_be_is_refused_in_words() -> None:
@@ -301,10 +302,10 @@ def test_a_killed_caller_leaves_no_process_port_or_file(mode: str) -> None:
 
 @pytest.mark.parametrize("mode", ["threads", "processes"])
 def test_an_end_in_good_order_leaves_nothing(mode: str) -> None:
-    with new_cluster(mode, masters=1, replicas=0) as cluster:
+    with new_cluster(mode, primaries=1, replicas=0) as cluster:
         folder, pid = cluster.folder.path, cluster.nodes[0].pid
         cluster.client().set("key", "value")
-        cluster.pause(0)
+        cluster.pause(1)
     assert not folder.exists()
     assert mode == "threads" or not os.path.exists(f"/proc/{pid}")
     with pytest.raises(LocalClusterError):
@@ -315,14 +316,14 @@ def test_a_folder_of_the_callers_is_kept() -> None:
     with tempfile.TemporaryDirectory() as folder:
         with LocalCluster(1, 0, folder=folder, node_timeout_ms=NODE_TIMEOUT_MS):
             pass
-        assert glob.glob(f"{folder}/node-0/nodes.conf")
+        assert glob.glob(f"{folder}/node-1/nodes.conf")
 
 
 def test_a_node_that_dies_by_itself_is_noticed() -> None:
-    with new_cluster("processes", masters=3, replicas=0) as cluster:
+    with new_cluster("processes", primaries=3, replicas=0) as cluster:
         os.kill(cluster.nodes[1].pid, signal.SIGKILL)
         cluster.wait_for(lambda: not cluster.nodes[1].is_running)
-        cluster.restart(1)
+        cluster.restart(2)
         cluster.wait_for_ok()
 
 
@@ -335,7 +336,7 @@ async def test_a_trio_caller(mode: str) -> None:
     async with new(3, 0) as cluster, cluster.trio_client() as client:
         await client.set("key", "value")
         assert await client.get("key") == b"value"
-        other = next(n for n in cluster.nodes if n is not cluster.master_of("key"))
+        other = next(n for n in cluster.nodes if n is not cluster.primary_of("key"))
         await trio.to_thread.run_sync(cluster.migrate, key_slot(b"other"), other)
         await client.set("other", "value")
         cluster.script("TRYAGAIN", key="key")

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.slow
 
 
 def key_at(node: Node, cluster: LocalCluster) -> str:
-    return next(key for key in map(str, count()) if cluster.master_of(key) is node)
+    return next(key for key in map(str, count()) if cluster.primary_of(key) is node)
 
 
 def persistence_is(node: Node, **wanted: str) -> bool:
@@ -64,13 +64,13 @@ def test_an_append_only_file_finds_no_room_and_heals(cluster: LocalCluster) -> N
 
 
 def test_a_node_that_cannot_save_what_it_agreed_to_ends(cluster: LocalCluster) -> None:
-    node = cluster.fill_disk(0)
+    node = cluster.fill_disk(1)
     with pytest.raises(CallError, match="error saving the cluster node config"):
         node.call("CLUSTER", "SAVECONFIG")
     assert node.call("PING") == b"PONG"
     with pytest.raises((CallError, OSError)):
         node.call("CLUSTER", "BUMPEPOCH")
-    cluster.wait_for(lambda: not node.is_running, "node 0 ends")
+    cluster.wait_for(lambda: not node.is_running, "node 1 ends")
     assert [each.index for each in cluster.nodes if each.is_running] == [1, 2, 3, 4, 5]
 
 
@@ -84,11 +84,11 @@ def test_a_node_that_promised_to_sync_always_ends_rather_than_lie(cluster: Local
     cluster.fill_disk(node)
     with pytest.raises(OSError, match=r"closed|reset"):
         node.call("SET", key, "value")
-    cluster.wait_for(lambda: not node.is_running, "node 0 ends")
+    cluster.wait_for(lambda: not node.is_running, "node 1 ends")
 
 
 def test_a_full_disk_stays_so_over_a_restart(cluster: LocalCluster) -> None:
-    node = cluster.kill(5)
+    node = cluster.kill(6)
     cluster.fill_disk(node)
     # Ours writes its nodes.conf at the start, and gives up; the other comes up for a while.
     with pytest.raises((NodeStartError, CallError, NodeDownError, OSError)):

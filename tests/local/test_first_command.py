@@ -48,7 +48,7 @@ def test_a_node_without_a_replica_keeps_its_data(shell: Shell, tmp_path: Path) -
     file = tmp_path / "shop.py"
     file.write_text(re.findall(r"```python\n(.*?)```", PAGE.read_text(), re.DOTALL)[0])
     file.chmod(0o600)
-    shape = ("--masters", "1", "--replicas", "0")
+    shape = ("--primaries", "1", "--replicas", "0")
     up = shell.run("up", "--detach", "--json", *shape, "--set", f"extension={file}")
     port = json.loads(up.stdout)["nodes"][0]["port"]
     with closing(Caller(port)) as node:

@@ -26,35 +26,35 @@ NODE_TIMEOUT_MS = 3000
 def test_a_cluster_continues_after_a_failover_and_a_reshard(
     mode: str, server: str | None, tmp_path: Path
 ) -> None:
-    def cluster(masters: int | None = None) -> LocalCluster:
+    def cluster(primaries: int | None = None) -> LocalCluster:
         return LocalCluster(
-            masters, mode=mode, server=server, folder=tmp_path, node_timeout_ms=NODE_TIMEOUT_MS
+            primaries, mode=mode, server=server, folder=tmp_path, node_timeout_ms=NODE_TIMEOUT_MS
         )
 
     with cluster(3) as first:
         client = first.client()
         client.set("a", "old")
         client.set("b", "moved")
-        first.master_of("a").call("WAIT", 1, 5000)
-        lost = first.kill(first.master_of("a"))
+        first.primary_of("a").call("WAIT", 1, 5000)
+        lost = first.kill(first.primary_of("a"))
         first.wait_for_failover(lost)
         client.set("a", "new")
-        other = next(node for node in first if node.is_up and node.role == "master")
-        other = other if other is not first.master_of("b") else first.master_of("a")
+        other = next(node for node in first if node.is_up and node.role == "primary")
+        other = other if other is not first.primary_of("b") else first.primary_of("a")
         first.migrate(key_slot(b"b"), other)
     with cluster() as second:
-        assert second.masters == 3
+        assert second.primaries == 3
         assert second.client().get("a") == b"new"
         assert second.client().get("b") == b"moved"
-        assert second.master_of("b").node_id == other.node_id
+        assert second.primary_of("b").node_id == other.node_id
         assert second.nodes[lost.index].role == "replica"
 
 
 def folder_with(path: Path, count: int) -> Path:
     """A folder in which nodes have been."""
-    for index in range(count):
-        (path / f"node-{index}").mkdir()
-        (path / f"node-{index}" / "nodes.conf").touch()
+    for number in range(1, count + 1):
+        (path / f"node-{number}").mkdir()
+        (path / f"node-{number}" / "nodes.conf").touch()
     return path
 
 
@@ -68,13 +68,13 @@ def test_the_shape_comes_from_the_folder(tmp_path: Path) -> None:
         assert shape_to_continue(tmp_path, *wanted) == ClusterShape(2, 1)
 
 
-@pytest.mark.parametrize(("masters", "replicas"), [(3, None), (None, 0), (4, 0)])
+@pytest.mark.parametrize(("primaries", "replicas"), [(3, None), (None, 0), (4, 0)])
 def test_other_numbers_are_refused(
-    masters: int | None, replicas: int | None, tmp_path: Path
+    primaries: int | None, replicas: int | None, tmp_path: Path
 ) -> None:
     record_shape(folder_with(tmp_path, 4), ClusterShape(2, 1))
-    with pytest.raises(LocalClusterError, match=r"2 masters with 1 replica each, .*--fresh"):
-        shape_to_continue(tmp_path, masters, replicas)
+    with pytest.raises(LocalClusterError, match=r"2 primaries with 1 replica each, .*--fresh"):
+        shape_to_continue(tmp_path, primaries, replicas)
 
 
 def test_a_node_without_its_file_is_not_started_as_a_new_one(tmp_path: Path) -> None:
@@ -115,5 +115,5 @@ def test_a_node_that_was_added_is_there_the_next_time(tmp_path: Path) -> None:
         first.client().set("a", "1")
     with cluster() as second:
         assert [node.index for node in second] == [0, 1, 2, 3]
-        assert second.master_of("a").index == 3
+        assert second.primary_of("a").index == 3
         assert second.client().get("a") == b"1"

@@ -18,10 +18,10 @@ from clustrio.tools.local.shape import (
 )
 
 
-def plans(masters: int = 3, replicas: int = 1, seed: int = 1) -> list[NodePlan]:
-    count = masters * (1 + replicas)
+def plans(primaries: int = 3, replicas: int = 1, seed: int = 1) -> list[NodePlan]:
+    count = primaries * (1 + replicas)
     ports = [Ports(1000 + i, 11000 + i, 2000 + i, 12000 + i) for i in range(count)]
-    return plan_nodes(masters, replicas, ports, Path("folder"), [None] * count, seed)
+    return plan_nodes(primaries, replicas, ports, Path("folder"), [None] * count, seed)
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 7, 1000])
@@ -71,7 +71,7 @@ def test_what_was_asked_for_comes_last() -> None:
     assert dict(options)["cluster-announce-port"] == "2000"
 
 
-@pytest.mark.parametrize(("masters", "replicas"), [(0, 0), (1001, 0), (3, -1)])
-def test_a_shape_that_is_none_is_refused(masters: int, replicas: int) -> None:
+@pytest.mark.parametrize(("primaries", "replicas"), [(0, 0), (1001, 0), (3, -1)])
+def test_a_shape_that_is_none_is_refused(primaries: int, replicas: int) -> None:
     with pytest.raises(LocalClusterError):
-        check_shape(masters, replicas)
+        check_shape(primaries, replicas)

@@ -65,7 +65,7 @@ def test_a_cluster_is_left_running_shown_and_ended(shell: Shell) -> None:
     up = shell.run("up", "--detach", "--json", "--replicas", "0")
     assert up.returncode == 0, up.stderr
     nodes = json.loads(up.stdout)["nodes"]
-    assert [node["role"] for node in nodes] == ["master"] * 3
+    assert [node["role"] for node in nodes] == ["primary"] * 3
     status = shell.run("status", "--json")
     assert status.returncode == 0
     (state,) = json.loads(status.stdout)
@@ -85,17 +85,17 @@ def test_a_cluster_is_left_running_shown_and_ended(shell: Shell) -> None:
 
 
 def test_a_supervisor_that_was_killed_is_no_cluster_any_more(shell: Shell) -> None:
-    assert shell.run("up", "--detach", "--masters", "1", "--replicas", "0").returncode == 0
+    assert shell.run("up", "--detach", "--primaries", "1", "--replicas", "0").returncode == 0
     (state,) = json.loads(shell.run("status", "--json").stdout)
     os.kill(state["supervisor_pid"], signal.SIGKILL)
     assert "no cluster" in shell.run("status").stderr
     assert not Path(state["folder"]).exists()
-    assert shell.run("up", "--detach", "--masters", "1", "--replicas", "0").returncode == 0
+    assert shell.run("up", "--detach", "--primaries", "1", "--replicas", "0").returncode == 0
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_a_watched_cluster_ends_with_its_watcher(shell: Shell, number: signal.Signals) -> None:
-    process = shell.watch("--masters", "1")
+    process = shell.watch("--primaries", "1")
     assert process.stdout is not None
     with process.stdout:
         assert json.loads(process.stdout.readline())["url"].startswith("redis://")
@@ -104,7 +104,7 @@ def test_a_watched_cluster_ends_with_its_watcher(shell: Shell, number: signal.Si
 
 
 def test_a_cluster_in_the_foreground_is_found_and_ended_by_other_commands(shell: Shell) -> None:
-    process = shell.watch("--masters", "1")
+    process = shell.watch("--primaries", "1")
     assert process.stdout is not None
     with process.stdout:
         (node,) = json.loads(process.stdout.readline())["nodes"]
@@ -113,8 +113,8 @@ def test_a_cluster_in_the_foreground_is_found_and_ended_by_other_commands(shell:
         check = shell.run("cluster", "info")
         assert f"127.0.0.1:{node['port']}" in check.stdout, check.stderr
         # A second one gets another name and other ports.
-        assert shell.run("up", "--detach", "--masters", "1", "--replicas", "0").returncode == 1
-        few = ("--masters", "1", "--replicas", "0", "--name", "second")
+        assert shell.run("up", "--detach", "--primaries", "1", "--replicas", "0").returncode == 1
+        few = ("--primaries", "1", "--replicas", "0", "--name", "second")
         second = json.loads(shell.run("up", "--detach", "--json", *few).stdout)
         assert second["nodes"][0]["port"] != node["port"]
         assert "which cluster?" in shell.run("cluster", "info").stderr
@@ -124,7 +124,7 @@ def test_a_cluster_in_the_foreground_is_found_and_ended_by_other_commands(shell:
 
 
 def test_ports_stay_the_same_from_run_to_run(shell: Shell) -> None:
-    few = ("up", "--detach", "--json", "--masters", "2", "--replicas", "0")
+    few = ("up", "--detach", "--json", "--primaries", "2", "--replicas", "0")
     first = json.loads(shell.run(*few).stdout)["nodes"]
     assert first[1]["port"] == first[0]["port"] + 1
     assert shell.run("down").returncode == 0
@@ -141,7 +141,7 @@ def test_a_watcher_that_was_killed_leaves_no_process_port_or_file(
     shell: Shell, server: str | None
 ) -> None:
     chosen = ("--server", server) if server else ()
-    process = shell.watch("--masters", "3", *chosen, TMPDIR=str(shell.folder))
+    process = shell.watch("--primaries", "3", *chosen, TMPDIR=str(shell.folder))
     assert process.stdout is not None
     with process.stdout:
         try:
@@ -179,7 +179,7 @@ def test_a_cluster_in_a_folder_of_the_users_continues(shell: Shell) -> None:
         with closing(Caller(state["ports"][0])) as caller:
             return caller.call(*words)
 
-    assert shell.run(*up, "--masters", "1", "--replicas", "0").returncode == 0
+    assert shell.run(*up, "--primaries", "1", "--replicas", "0").returncode == 0
     call("SET", "key", "value")
     busy = shell.run(*up, "--name", "other")
     assert busy.returncode == 1
@@ -189,11 +189,11 @@ def test_a_cluster_in_a_folder_of_the_users_continues(shell: Shell) -> None:
     assert shell.run(*up).returncode == 0
     assert call("GET", "key") == b"value"
     assert shell.run("down").returncode == 0
-    other = shell.run(*up, "--masters", "3")
+    other = shell.run(*up, "--primaries", "3")
     assert other.returncode == 1
-    assert "holds a cluster of 1 master with 0 replicas, not 3 masters" in other.stderr
+    assert "holds a cluster of 1 primary with 0 replicas, not 3 primaries" in other.stderr
     assert "--fresh" in other.stderr
-    assert shell.run(*up, "--masters", "2", "--replicas", "0", "--fresh").returncode == 0
+    assert shell.run(*up, "--primaries", "2", "--replicas", "0", "--fresh").returncode == 0
     assert call("DBSIZE") == 0
 
 
@@ -201,7 +201,7 @@ def test_a_cluster_in_a_folder_of_the_users_continues(shell: Shell) -> None:
 def test_real_servers_and_ours_make_one_cluster(shell: Shell) -> None:
     with LocalCluster(1, 0) as cluster:
         if cluster.nodes[0].call("COMMAND", "INFO", "PSYNC") == [None]:
-            pytest.skip("real replicas get no data from our masters yet")
+            pytest.skip("real replicas get no data from our primaries yet")
     up = shell.run("up", "--detach", "--server", "redis-server", "--mix")
     assert up.returncode == 0, up.stderr
     (state,) = json.loads(shell.run("status", "--json").stdout)
@@ -216,12 +216,12 @@ def test_real_servers_and_ours_make_one_cluster(shell: Shell) -> None:
         (("--dir", "/proc/no"), 1, "cannot write to /proc/no"),
         (("--port", "many"), 2, "--port"),
         (("--set", "nonsense"), 2, "DIRECTIVE=VALUE"),
-        (("--masters", "0"), 1, "1 to 1000 masters"),
+        (("--primaries", "0"), 1, "1 to 1000 primaries"),
         (("--name", "../x"), 1, "not a valid name"),
         (("--set", "no-such-directive=1"), 1, "no-such-directive"),
         (("--server", "/no/such/server"), 1, "does not exist"),
         (("--server", "no-such-server"), 1, "not on the PATH"),
-        (("--mastres", "3"), 2, "Did you mean '--masters'?"),
+        (("--mastres", "3"), 2, "Did you mean '--primaries'?"),
     ],
 )
 def test_what_cannot_be_is_refused(

@@ -44,7 +44,7 @@ def test_a_failure_is_told_from_suspicion_to_promotion() -> None:
     assert told(c=promoted, a=relieved) == [
         ("unreachable", "one:1 does not answer"),
         ("election", "three:3 asks for votes"),
-        ("promoted", "three:3 is a master now"),
+        ("promoted", "three:3 is a primary now"),
         ("epoch", "three:3 has config epoch 3, before 1"),
         ("moved", "0-9999 moved from one:1 to three:3"),
     ]

@@ -18,12 +18,12 @@ from clustrio.tools.laboratory.page.lessons import LESSONS, measure, story_of
         ("slots", (74, 77), (24, 26)),
         # Two out of three requests go wrong, or a single one.
         ("moved", (620, 710), (1, 1)),
-        # What was not copied yet is lost; what a copy confirmed is not.
-        ("copies", (1, 10), (0, 0)),
+        # What was not copied yet is lost; what a replica confirmed is not.
+        ("replicas", (1, 10), (0, 0)),
         # The timeout and less than a tenth of a second.
         ("failover", (1.0, 1.1), (5.0, 5.1)),
         ("split", (30, 80), (0, 0)),
-        # What the primary accepted without its copies.
+        # What the primary accepted without its replicas.
         ("durable", (5, 8), (0, 0)),
         # The node's own eviction code, with a report that reads 10,000 other keys.
         ("eviction", (40, 65), (75, 100)),

@@ -34,9 +34,9 @@ def test_a_killed_primary_is_replaced_by_its_copy() -> None:
     assert kinds(playground.take_events())[-1] == "ready"
 
 
-@pytest.mark.parametrize(("size", "copies"), [(3, 0), (6, 1), (9, 2), (20, 1)])
-def test_clusters_of_all_sizes_come_to_rest(size: int, copies: int) -> None:
-    playground = Playground(3, size, copies)
+@pytest.mark.parametrize(("size", "replicas"), [(3, 0), (6, 1), (9, 2), (20, 1)])
+def test_clusters_of_all_sizes_come_to_rest(size: int, replicas: int) -> None:
+    playground = Playground(3, size, replicas)
     playground.run(500)
     assert all(event.get("refused", 0) == 0 for event in playground.take_events())
 
@@ -65,7 +65,7 @@ def test_a_copy_goes_on_like_the_original() -> None:
 
 
 def session(*actions: list[object]) -> Replay:
-    return Replay(json.dumps({"seed": 7, "size": 6, "copies": 1, "actions": actions}))
+    return Replay(json.dumps({"seed": 7, "size": 6, "replicas": 1, "actions": actions}))
 
 
 def test_a_link_gives_the_same_run_to_the_last_event() -> None:

@@ -39,7 +39,7 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
 def browser(address: str) -> Iterator[Browser]:
     """The first browser has to load Python, which takes a while."""
     with Browser() as browser:
-        browser.open(f"{address}#seed=7&nodes=6&copies=1&do=kill.1@500")
+        browser.open(f"{address}#seed=7&nodes=6&replicas=1&do=kill.1@500")
         browser.wait("document.querySelector('.tale .end')", LOADING_S)
         yield browser
 

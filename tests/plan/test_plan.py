@@ -23,7 +23,7 @@ def test_well_known_estimates_are_reproduced_and_corrected(
     data: str, memory: str, use: str, nodes: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
     common = ["--data", data, "--memory", memory, "--use", use, "--json"]
-    assert main([*common, "--whiteboard", "--copies", "0"]) == 0
+    assert main([*common, "--whiteboard", "--replicas", "0"]) == 0
     assert json.loads(capsys.readouterr().out)["nodes"] == nodes
     assert main(common) == 0
     # Keys, bookkeeping and replicas need memory, too.

@@ -25,8 +25,8 @@ OPTIONS: Final = (
 FAILOVER_SYNC: Final = """
 def test_my_code_survives_a_failover(redis_cluster, redis_cluster_proc):
     redis_cluster.set("key", "value")
-    redis_cluster_proc.master_of("key").call("WAIT", 1, 5000)
-    lost = redis_cluster_proc.kill(redis_cluster_proc.master_of("key"))
+    redis_cluster_proc.primary_of("key").call("WAIT", 1, 5000)
+    lost = redis_cluster_proc.kill(redis_cluster_proc.primary_of("key"))
     redis_cluster_proc.wait_for_failover(lost)
     assert redis_cluster.get("key") == b"value"
 """
@@ -38,8 +38,8 @@ import pytest
 @pytest.mark.asyncio
 async def test_my_code_survives_a_failover(redis_cluster_asyncio, redis_cluster_proc):
     await redis_cluster_asyncio.set("key", "value")
-    redis_cluster_proc.master_of("key").call("WAIT", 1, 5000)
-    lost = redis_cluster_proc.kill(redis_cluster_proc.master_of("key"))
+    redis_cluster_proc.primary_of("key").call("WAIT", 1, 5000)
+    lost = redis_cluster_proc.kill(redis_cluster_proc.primary_of("key"))
     await asyncio.to_thread(redis_cluster_proc.wait_for_failover, lost)
     assert await redis_cluster_asyncio.get("key") == b"value"
 """
@@ -51,8 +51,8 @@ import trio
 @pytest.mark.trio
 async def test_my_code_survives_a_failover(redis_cluster_trio, redis_cluster_proc):
     await redis_cluster_trio.set("key", "value")
-    redis_cluster_proc.master_of("key").call("WAIT", 1, 5000)
-    lost = redis_cluster_proc.kill(redis_cluster_proc.master_of("key"))
+    redis_cluster_proc.primary_of("key").call("WAIT", 1, 5000)
+    lost = redis_cluster_proc.kill(redis_cluster_proc.primary_of("key"))
     await trio.to_thread.run_sync(redis_cluster_proc.wait_for_failover, lost)
     assert await redis_cluster_trio.get("key") == b"value"
 """
@@ -63,21 +63,21 @@ import pytest
 
 pytestmark = pytest.mark.anyio
 
-async def lose_the_master(cluster):
-    cluster.master_of("key").call("WAIT", 1, 5000)
-    lost = cluster.kill(cluster.master_of("key"))
+async def lose_the_primary(cluster):
+    cluster.primary_of("key").call("WAIT", 1, 5000)
+    lost = cluster.kill(cluster.primary_of("key"))
     await anyio.to_thread.run_sync(cluster.wait_for_failover, lost)
 
 @pytest.mark.parametrize("anyio_backend", ["asyncio"])
 async def test_asyncio_survives(redis_cluster_asyncio, redis_cluster_proc):
     await redis_cluster_asyncio.set("key", "value")
-    await lose_the_master(redis_cluster_proc)
+    await lose_the_primary(redis_cluster_proc)
     assert await redis_cluster_asyncio.get("key") == b"value"
 
 @pytest.mark.parametrize("anyio_backend", ["trio"])
 async def test_trio_survives(redis_cluster_trio, redis_cluster_proc):
     await redis_cluster_trio.set("key", "value")
-    await lose_the_master(redis_cluster_proc)
+    await lose_the_primary(redis_cluster_proc)
     assert await redis_cluster_trio.get("key") == b"value"
 """
 
@@ -146,8 +146,8 @@ def test_each_test_finds_a_clean_and_whole_cluster(pytester: pytest.Pytester) ->
 
         def test_breaks_much(redis_cluster, redis_cluster_proc):
             redis_cluster.set("key", "value")
-            redis_cluster_proc.kill(5)
-            redis_cluster_proc.partition(0, [1, 2])
+            redis_cluster_proc.kill(6)
+            redis_cluster_proc.partition(1, [2, 3])
             redis_cluster_proc.script("LOADING", key="key", times=100)
 
         def test_finds_all_well(redis_cluster, redis_cluster_proc):
@@ -157,7 +157,7 @@ def test_each_test_finds_a_clean_and_whole_cluster(pytester: pytest.Pytester) ->
 
         def test_breaks_again(redis_cluster_proc):
             redis_cluster_proc.nodes[0].call("FLUSHALL")
-            redis_cluster_proc.kill(2)
+            redis_cluster_proc.kill(3)
 
         def test_finds_all_well_without_a_client(redis_cluster_proc):
             assert all(node.is_running for node in redis_cluster_proc.nodes)
@@ -213,7 +213,7 @@ def test_a_failed_test_tells_its_seed_and_what_happened(pytester: pytest.Pyteste
             assert False
         """
     )
-    shape = ("--redis-cluster-masters", "1", "--redis-cluster-seed", "7")
+    shape = ("--redis-cluster-primaries", "1", "--redis-cluster-seed", "7")
     done = pytester.runpytest_subprocess(*OPTIONS, *shape)
     done.assert_outcomes(failed=2)
     done.stdout.fnmatch_lines(
@@ -234,7 +234,7 @@ def test_arguments_win_over_options_over_ini(pytester: pytest.Pytester) -> None:
     pytester.makeini(
         """
         [pytest]
-        redis_cluster_masters = 5
+        redis_cluster_primaries = 5
         redis_cluster_replicas = 0
         redis_cluster_decode = yes
         redis_cluster_options = maxmemory=77mb
@@ -244,7 +244,7 @@ def test_arguments_win_over_options_over_ini(pytester: pytest.Pytester) -> None:
         """
         from clustrio.tools.pytest_cluster import factories
 
-        own_proc = factories.redis_cluster_proc(masters=2)
+        own_proc = factories.redis_cluster_proc(primaries=2)
         own = factories.redis_cluster("own_proc", decode=False)
 
         def test_option(redis_cluster_proc, redis_cluster):
@@ -260,7 +260,7 @@ def test_arguments_win_over_options_over_ini(pytester: pytest.Pytester) -> None:
             assert reply[1] == str(77 << 20).encode()
         """
     )
-    done = pytester.runpytest_subprocess(*OPTIONS, "--redis-cluster-masters", "4")
+    done = pytester.runpytest_subprocess(*OPTIONS, "--redis-cluster-primaries", "4")
     done.assert_outcomes(passed=2)
 
 
@@ -287,7 +287,7 @@ def test_a_cluster_that_is_not_ours_is_emptied(
 @pytest.mark.parametrize(
     ("option", "complaint"),
     [
-        (("--redis-cluster-masters", "many"), "is a number, not 'many'"),
+        (("--redis-cluster-primaries", "many"), "is a number, not 'many'"),
         (("--redis-cluster-mix", "perhaps"), "is yes or no, not 'perhaps'"),
         (("--redis-cluster-options", "nonsense"), "not DIRECTIVE=VALUE"),
     ],

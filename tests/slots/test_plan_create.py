@@ -18,7 +18,7 @@ from clustrio.slots.plan_create import (
 )
 from clustrio.slots.plan_moves import PlanError
 
-#: What redis-cli --cluster create prints for these numbers of masters.
+#: What redis-cli --cluster create prints for these numbers of primaries.
 RANGES = {
     1: [(0, 16383)],
     2: [(0, 8191), (8192, 16383)],

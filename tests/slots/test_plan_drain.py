@@ -45,7 +45,7 @@ def test_half_a_plan_carried_out_leaves_the_other_half() -> None:
 @pytest.mark.parametrize(
     ("nodes", "source", "reason"),
     [
-        (primaries(a="0-5"), "a", "no other master"),
+        (primaries(a="0-5"), "a", "no other primary"),
         (primaries(a="0-5", b=""), "x", "not known"),
         (primaries(a="0-5", b="5-6"), "a", "more than one node"),
     ],

@@ -146,13 +146,13 @@ def test_every_case_has_a_row() -> None:
     assert {case for _, case, _ in ROWS} == set(Case)
 
 
-def test_a_healthy_cluster_needs_nothing_even_if_a_master_is_away() -> None:
+def test_a_healthy_cluster_needs_nothing_even_if_a_primary_is_away() -> None:
     views = _views(a="owns keys=3", b="")
     assert plan_fix(views) == FixPlan()
     assert plan_fix([*views, NodeView("c", is_reachable=False)]) == FixPlan()
 
 
-def test_with_a_master_away_nothing_is_repaired_unless_demanded() -> None:
+def test_with_a_primary_away_nothing_is_repaired_unless_demanded() -> None:
     views = [*_views(a="", b=""), NodeView("c", is_reachable=False)]
     assert plan_fix(views) == FixPlan(refusal=Refusal.UNREACHABLE_PRIMARIES)
     assert len(plan_fix(views, with_unreachable_primaries=True).repairs) == 1

@@ -64,7 +64,7 @@ def test_the_threshold(threshold: float, is_needed: bool) -> None:
 @pytest.mark.parametrize(
     ("weights", "message"),
     [
-        ({"x": 1.0}, "no such master node: x"),
+        ({"x": 1.0}, "no such primary node: x"),
         ({"a": -1.0}, "negative"),
         (dict.fromkeys("abc", 0.0), "no node with a weight"),
     ],

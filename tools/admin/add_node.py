@@ -1,4 +1,4 @@
-"""Add a node to the cluster, as an empty master or as a replica.
+"""Add a node to the cluster, as an empty primary or as a replica.
 
 If it was interrupted, run it again: it continues where it stopped.
 """
@@ -25,12 +25,12 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--slave",
         "--cluster-slave",
         action="store_true",
-        help="make it a replica, of --master-id or of the master with the fewest replicas",
+        help="make it a replica, of --primary-id or of the primary with the fewest replicas",
     )
     parser.add_argument(
-        "--master-id",
-        "--cluster-master-id",
         "--primary-id",
+        "--cluster-master-id",
+        "--master-id",
         "--primaries-id",
         "--cluster-primaries-id",
         dest="primary",
@@ -42,7 +42,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace, screen: Screen) -> Report:
     if options.primary and not options.replica:
-        raise UsageError("--master-id is for replicas: give --replica as well")
+        raise UsageError("--primary-id is for replicas: give --replica as well")
     new = parse_address(options.new)
     access = access_of(options)
     with Cluster(seed_address(options.address), access) as cluster, Connection(new, access) as node:
@@ -53,14 +53,14 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
         else:
             screen.note(f"  {known.name} is already a member")
             candidate = Candidate(node, known.node_id, known.line.bus_port)
-        role = f"replica of {primary.name}" if primary else "master without slots"
+        role = f"replica of {primary.name}" if primary else "primary without slots"
         screen.say(f"{new} joins {count(len(cluster.nodes), 'node')} as {role}")
         fields = {
             "dry_run": options.dry_run,
             "node": str(new),
             "id": candidate.node_id,
-            "role": "replica" if primary else "master",
-            "master": primary.name if primary else None,
+            "role": "replica" if primary else "primary",
+            "primary": primary.name if primary else None,
         }
         if options.dry_run:
             return Report(True, fields)
@@ -76,17 +76,17 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
 
 
 def _primary(cluster: Cluster, options: argparse.Namespace, host: str) -> Member:
-    """The master to replicate: the requested one, or the one with the fewest replicas, preferably
+    """The primary to replicate: the requested one, or the one with the fewest replicas, preferably
     on another host.
     """
     if options.primary:
         found = cluster.find(options.primary)
         if not found.is_primary:
-            raise AdminError(f"{found.name} is a replica", "choose a master")
+            raise AdminError(f"{found.name} is a replica", "choose a primary")
         return found
     able = [node for node in cluster.primaries if node.is_reachable and node.line.slots]
     if not able:
-        raise AdminError("no master with slots answers", "start one, then try again")
+        raise AdminError("no primary with slots answers", "start one, then try again")
     return min(
         able,
         key=lambda node: (len(cluster.replicas_of(node)), node.line.address.host == host),
@@ -98,7 +98,7 @@ def _join(
 ) -> None:
     host = next((node for node in cluster.primaries if node.is_reachable), None)
     if host is None:
-        raise AdminError("no master answers", "start one, then try again")
+        raise AdminError("no primary answers", "start one, then try again")
     meet(candidate.connection, host.line.address, host.line.bus_port)
     members = cluster.reachable
     connections = [candidate.connection, *(node.connection for node in members)]
@@ -109,7 +109,7 @@ def _join(
 def follow(
     cluster: Cluster, candidate: Candidate, primary: Member, timeout_s: float, screen: Screen
 ) -> None:
-    """Make a node the replica of a master, and wait until it has the data."""
+    """Make a node the replica of a primary, and wait until it has the data."""
     candidate.connection.call("CLUSTER", "REPLICATE", primary.node_id)
     # A full synchronisation can take long, and the node doesn't answer in the meantime.
     patient = evolve(cluster.access, timeout_s=max(timeout_s, cluster.access.timeout_s))
@@ -118,7 +118,7 @@ def follow(
 
 
 def _copy_functions(cluster: Cluster, candidate: Candidate, screen: Screen) -> None:
-    """Copy the functions of other masters to a new master; replicas get them from theirs."""
+    """Copy the functions of other primaries to a new primary; replicas get them from theirs."""
     source = next(node for node in cluster.primaries if node.is_reachable)
     try:
         libraries = source.connection.call("FUNCTION", "DUMP")

@@ -1,6 +1,6 @@
 """Settings that make failovers slow or impossible.
 
-Nothing is wrong with such a cluster until a master fails, so `check` reports these as advice.
+Nothing is wrong with such a cluster until a primary fails, so `check` reports these as advice.
 """
 
 from collections.abc import Iterator, Mapping
@@ -18,7 +18,7 @@ _NAMES: Final = (
 )
 #: Shards with one of these elect their own primary.
 _INDEPENDENT: Final = ("cluster-replicas-vote", "cluster-durable")
-#: A failed master is noticed after cluster-node-timeout.
+#: A failed primary is noticed after cluster-node-timeout.
 _SLOW_MS: Final = 10_000
 _SUGGESTED_MS: Final = 5_000
 _VOTERS_MIN: Final = 3
@@ -50,19 +50,19 @@ def _settings_of(connection: Connection) -> Mapping[str, str]:
 
 
 def _prevented(cluster: Cluster, settings: Mapping[str, Mapping[str, str]]) -> Iterator[Problem]:
-    masters = [node for node in cluster.primaries if node.line.slots]
+    primaries = [node for node in cluster.primaries if node.line.slots]
     elect_alone = any(map(_elects_alone, settings.values()))
-    if cluster.replicas and len(masters) < _VOTERS_MIN and not elect_alone:
-        text = f"with {len(masters)} of them, masters cannot agree that one has failed, so its "
+    if cluster.replicas and len(primaries) < _VOTERS_MIN and not elect_alone:
+        text = f"with {len(primaries)} of them, primaries cannot agree that one has failed, so its "
         text += "replica does not take over by itself"
-        steps = "use at least 3 masters, or promote a replica with: clustrio cluster failover"
+        steps = "use at least 3 primaries, or promote a replica with: clustrio cluster failover"
         yield Problem("no-failover", text, way_out=steps)
-    for master in masters:
-        replicas = [node.name for node in cluster.replicas_of(master) if node.name in settings]
+    for primary in primaries:
+        replicas = [node.name for node in cluster.replicas_of(primary) if node.name in settings]
         if replicas and all(
             settings[name].get("cluster-replica-no-failover") == "yes" for name in replicas
         ):
-            text = f"no replica of {master.name} takes over by itself: "
+            text = f"no replica of {primary.name} takes over by itself: "
             text += "cluster-replica-no-failover is yes"
             order = "CONFIG SET cluster-replica-no-failover no"
             steps = f"clustrio cluster call {replicas[0]} --only-replicas {order}"
@@ -81,10 +81,12 @@ def _delayed(cluster: Cluster, settings: Mapping[str, Mapping[str, str]]) -> Ite
     slowest = tuple(name for name, timeout in timeouts.items() if timeout == longest)
     steps = f"clustrio cluster set-timeout {slowest[0]} {min(longest, _SUGGESTED_MS)}"
     if longest >= _SLOW_MS:
-        text = f"when a master fails, its keys are unavailable for {longest / 1000:g} s or longer, "
+        text = (
+            f"when a primary fails, its keys are unavailable for {longest / 1000:g} s or longer, "
+        )
         text += "because cluster-node-timeout is that long"
         yield Problem("slow-failover", text, slowest, way_out=steps)
     elif len(set(timeouts.values())) > 1:
         text = f"cluster-node-timeout is {longest} ms on {', '.join(slowest)}, and shorter on "
-        text += "other nodes; a failover has to wait for a majority of the masters"
+        text += "other nodes; a failover has to wait for a majority of the primaries"
         yield Problem("slow-failover", text, slowest, way_out=steps)

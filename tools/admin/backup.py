@@ -1,8 +1,8 @@
-"""Save the data of every master as an RDB file, and the owners of the slots in nodes.json.
+"""Save the data of every primary as an RDB file, and the owners of the slots in nodes.json.
 
 The files are those of `redis-cli --cluster backup`. Shards are saved at different moments, so
-writes that happen meanwhile may be in one file and missing in another. If a slot moves, or a master
-is replaced or restarted, the backup fails, and leaves the directory as it was.
+writes that happen meanwhile may be in one file and missing in another. If a slot moves, or a
+primary is replaced or restarted, the backup fails, and leaves the directory as it was.
 """
 
 import argparse
@@ -33,7 +33,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument(
         "--from-replicas",
         action="store_true",
-        help="read from replicas where there are any, to spare the masters",
+        help="read from replicas where there are any, to spare the primaries",
     )
     parser.add_argument(
         "--timeout",
@@ -58,7 +58,7 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
 
 
 def settled_owners(cluster: Cluster, purpose: str) -> list[Member]:
-    """The masters with slots; raises AdminError unless each slot has one, and none is moving."""
+    """The primaries with slots; raises AdminError unless each slot has one, and none is moving."""
     owners = [node for node in cluster.primaries if node.line.slots]
     require_reachable(owners, purpose)
     way_out = (
@@ -75,7 +75,7 @@ def settled_owners(cluster: Cluster, purpose: str) -> list[Member]:
             f"{len(missing)} slots have no owner", "repair them first: 'clustrio cluster fix'"
         )
     if sum(len(node.line.slots) for node in owners) > SLOT_COUNT:
-        raise AdminError("several masters claim the same slots", way_out)
+        raise AdminError("several primaries claim the same slots", way_out)
     return owners
 
 
@@ -119,10 +119,10 @@ def _back_up(
 
 
 def _histories(owners: Sequence[Member]) -> Mapping[str, object]:
-    """For each master, what changes if keys pass between shards, even if they return.
+    """For each primary, what changes if keys pass between shards, even if they return.
 
-    A master that gets a slot or its role back takes a new epoch. A move that is given up changes no
-    epoch, but its keys return with RESTORE-ASKING, which is counted.
+    A primary that gets a slot or its role back takes a new epoch. A move that is given up changes
+    no epoch, but its keys return with RESTORE-ASKING, which is counted.
     """
     return {
         node.node_id: (
@@ -146,7 +146,7 @@ def _source(cluster: Cluster, primary: Member) -> Member:
 
 
 def _catch_up(replica: Member, primary: Member, timeout_s: float, screen: Screen) -> None:
-    """Wait for what the master has now, such as the keys of a slot that has just arrived."""
+    """Wait for what the primary has now, such as the keys of a slot that has just arrived."""
     goal = primary.connection.info("replication")
 
     def complaint() -> str:

@@ -289,10 +289,10 @@ class Board:
             return painted_cell("asking the nodes ..."[:width], "dim")
         if not self.rows:
             return painted_cell("no node answers"[:width], "red")
-        masters = [row for row in self.rows if row["role"] == "master"]
+        primaries = [row for row in self.rows if row["role"] == "primary"]
         served = sum(
             slots
-            for row in masters
+            for row in primaries
             if row["health"] not in ("down", "fail") and _copies(row) != _NO_LEASE
             if isinstance(slots := row["slots"], int)
         )

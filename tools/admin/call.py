@@ -25,9 +25,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("words", nargs="*", metavar="COMMAND", help="the command and its arguments")
     which = parser.add_mutually_exclusive_group()
     which.add_argument(
-        "--only-masters",
-        "--cluster-only-masters",
         "--only-primaries",
+        "--cluster-only-masters",
+        "--only-masters",
         "--cluster-only-primaries",
         action="store_true",
         dest="only_primaries",
@@ -66,7 +66,7 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
         {
             "address": node.name,
             "id": node.node_id,
-            "role": "master" if node.is_primary else "replica",
+            "role": "primary" if node.is_primary else "replica",
             "reply": as_json(reply),
             "error": failure,
         }

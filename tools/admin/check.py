@@ -31,9 +31,9 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
         jobs = active_jobs(cluster)
         advice = advice_on(cluster)
     covered = 16_384 - len(cluster.uncovered())
-    masters = [node for node in cluster.primaries if node.is_reachable or node.line.slots]
+    primaries = [node for node in cluster.primaries if node.is_reachable or node.line.slots]
     screen.say(
-        f"{count(len(masters), 'master')} and {count(len(cluster.replicas), 'replica')}, "
+        f"{count(len(primaries), 'primary')} and {count(len(cluster.replicas), 'replica')}, "
         f"{covered:,} of 16,384 slots covered"
     )
     for shard in shards:
@@ -79,7 +79,7 @@ def _row(problem: Problem) -> Json:
 
 def shape_fields(cluster: Cluster) -> dict[str, Json]:
     return {
-        "masters": [node.name for node in cluster.primaries],
+        "primaries": [node.name for node in cluster.primaries],
         "replicas": [node.name for node in cluster.replicas],
     }
 

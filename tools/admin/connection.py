@@ -31,7 +31,7 @@ _WAYS_OUT: Final = {
     "DENIED": "protected mode: connect from the node's own host, or set a password",
     "LOADING": "wait until the node has loaded its data set, then try again",
     "CLUSTERDOWN": "look with 'clustrio cluster check', repair with 'clustrio cluster fix'",
-    "READONLY": "the node is a replica by now: run the command again, it finds the new master",
+    "READONLY": "the node is a replica by now: run the command again, it finds the new primary",
     "MOVED": "the slots have changed meanwhile: run the command again",
     "BUSY": "a script is running there: SCRIPT KILL, then try again",
     "MISCONF": "the node cannot save to disk: see its log",

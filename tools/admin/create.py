@@ -1,4 +1,4 @@
-"""Form a cluster from empty nodes: masters that share all slots, and replicas on other hosts.
+"""Form a cluster from empty nodes: primaries that share all slots, and replicas on other hosts.
 
 If it was interrupted, run it again with the same nodes: it continues where it stopped.
 """
@@ -22,7 +22,7 @@ from .screen import Json, Report, Screen, count
 from .topology import Cluster, ask_lines
 from .waiting import wait_for_agreement, wait_until
 
-#: With fewer masters, there is no majority after a failure.
+#: With fewer primaries, there is no majority after a failure.
 _FAILOVER_PRIMARIES_MIN = 3
 
 
@@ -34,7 +34,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         type=natural,
         default=0,
         metavar="N",
-        help="replicas of each master (default: %(default)s)",
+        help="replicas of each primary (default: %(default)s)",
     )
     add_action(parser)
 
@@ -101,26 +101,26 @@ def _candidate(connection: Connection, plan: CreatePlan, addresses: Sequence[Add
 def _show(plan: CreatePlan, screen: Screen, *, is_independent: bool) -> None:
     for primary in plan.primaries:
         place = str(primary.address)
-        screen.say(f"master  {place:<22} slots {primary.first_slot}-{primary.last_slot}")
+        screen.say(f"primary {place:<22} slots {primary.first_slot}-{primary.last_slot}")
         for replica in plan.replicas:
             if replica.primary == primary.address:
                 screen.say(f"  replica {replica.address}")
     if plan.score:
-        screen.say("some replicas share a host with their master or each other", "yellow")
+        screen.say("some replicas share a host with their primary or each other", "yellow")
     # A shard that elects alone needs a third voter: a second replica, or a node of another shard.
     has_voters = is_independent and plan.replicas and len(plan.primaries) + len(plan.replicas) > 2
     if len(plan.primaries) < _FAILOVER_PRIMARIES_MIN and not has_voters:
-        text = f"with {count(len(plan.primaries), 'master')} there is no automatic failover"
+        text = f"with {count(len(plan.primaries), 'primary')} there is no automatic failover"
         screen.say(text, "yellow")
 
 
 def _fields(plan: CreatePlan) -> dict[str, Json]:
     return {
-        "masters": [
+        "primaries": [
             {"address": str(p.address), "slots": f"{p.first_slot}-{p.last_slot}"}
             for p in plan.primaries
         ],
-        "replicas": [{"address": str(r.address), "master": str(r.primary)} for r in plan.replicas],
+        "replicas": [{"address": str(r.address), "primary": str(r.primary)} for r in plan.replicas],
         "anti_affinity_score": plan.score,
     }
 

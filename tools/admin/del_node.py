@@ -1,7 +1,7 @@
 """Remove a node from the cluster.
 
-Its slots move to the other masters, its replicas get new masters, all others forget it, and it is
-reset, so that it can join another cluster. If the command was interrupted, run it again: it
+Its slots move to the other primaries, its replicas get new primaries, all others forget it, and it
+is reset, so that it can join another cluster. If the command was interrupted, run it again: it
 continues where it stopped.
 """
 
@@ -89,7 +89,7 @@ def _drain(
     if options.dry_run or not moves:
         return MoveStatistics(), planned
     screen.confirm(
-        f"{node.name} owns {count(slot_count, 'slot')}: move them to the other masters?",
+        f"{node.name} owns {count(slot_count, 'slot')}: move them to the other primaries?",
         is_agreed=options.yes or options.drain,
     )
     return carry_out(cluster, moves, how, screen, f"draining {node.name}"), planned
@@ -98,7 +98,7 @@ def _drain(
 def _rehome(
     cluster: Cluster, node: Member, replicas: list[Member], timeout_s: float, screen: Screen
 ) -> None:
-    """Give its replicas to the masters with the fewest replicas."""
+    """Give its replicas to the primaries with the fewest replicas."""
     cluster.refresh()
     able = [each for each in cluster.primaries if each.node_id != node.node_id and each.line.slots]
     for replica in replicas:

@@ -158,7 +158,7 @@ def _problems_of_marks(node: Member) -> list[Problem]:
 
 def _disagreement(cluster: Cluster) -> list[Problem]:
     found = []
-    # An unreachable master cannot confirm its slots; it is reported separately.
+    # An unreachable primary cannot confirm its slots; it is reported separately.
     lost = SlotSet()
     for node in cluster.primaries:
         if not node.is_reachable:
@@ -273,7 +273,7 @@ def _health(cluster: Cluster, *, is_explained: bool) -> list[Problem]:
     for node in cluster.replicas:
         primary = next((p for p in cluster.nodes if p.node_id == node.line.primary_id), None)
         if primary is None or not primary.is_primary:
-            text = f"{node.name} follows {node.line.primary_id}, which is not a master here"
+            text = f"{node.name} follows {node.line.primary_id}, which is not a primary here"
             found.append(Problem("orphan", text, (node.name,)))
     return found
 

@@ -25,7 +25,7 @@ def add_comparison(parser: argparse.ArgumentParser) -> None:
         "--from",
         dest="reference",
         metavar="NODE",
-        help="the node to compare all others with (default: the first master)",
+        help="the node to compare all others with (default: the first primary)",
     )
     parser.add_argument(
         "--only", choices=KINDS, action="append", help="compare only this; may be repeated"
@@ -51,7 +51,7 @@ def compare(
     kinds = options.only or KINDS
 
     def look(node: Member) -> list[Difference]:
-        # A replica has the functions of its master.
+        # A replica has the functions of its primary.
         own = [kind for kind in kinds if kind != "function" or node.is_primary]
         return differences({kind: wanted[kind] for kind in own}, read_common(node.connection, own))
 

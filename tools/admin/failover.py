@@ -1,7 +1,7 @@
-"""Promote a replica: a given one, the best one of a master, or one for each master in turn.
+"""Promote a replica: a given one, the best one of a primary, or one for each primary in turn.
 
-Without --force or --takeover no write is lost: the master holds its clients until the replica has
-all data. --force does not wait for the master, --takeover needs no votes of other masters.
+Without --force or --takeover no write is lost: the primary holds its clients until the replica has
+all data. --force does not wait for the primary, --takeover needs no votes of other primaries.
 """
 
 import argparse
@@ -22,19 +22,18 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "address", nargs="*", metavar="HOST:PORT", help="the replica, or any node of the cluster"
     )
     parser.add_argument(
-        "--node", metavar="NODE", help="id or HOST:PORT of a replica, or of a master to replace"
+        "--node", metavar="NODE", help="id or HOST:PORT of a replica, or of a primary to replace"
     )
     parser.add_argument(
-        "--all-masters",
         "--all-primaries",
         action="store_true",
         dest="everyone",
-        help="replace every master in turn, each once the previous one is in sync again",
+        help="replace every primary in turn, each once the previous one is in sync again",
     )
     which = parser.add_mutually_exclusive_group()
-    which.add_argument("--force", action="store_true", help="do not wait for the master")
+    which.add_argument("--force", action="store_true", help="do not wait for the primary")
     which.add_argument(
-        "--takeover", action="store_true", help="do not ask the other masters for votes"
+        "--takeover", action="store_true", help="do not ask the other primaries for votes"
     )
     add_action(parser)
 
@@ -48,7 +47,7 @@ class _Change:
 
 def run(options: argparse.Namespace, screen: Screen) -> Report:
     if options.everyone and options.node:
-        raise UsageError("--all-masters and --node exclude each other")
+        raise UsageError("--all-primaries and --node exclude each other")
     done: list[Json] = []
     with Cluster(seed_address(options.address), access_of(options)) as cluster:
         changes = _choose(cluster, options, screen)
@@ -60,7 +59,7 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
             seconds = None
             if not options.dry_run:
                 seconds = _promote(cluster, change, options, screen)
-                screen.say(f"{change.replica.name} is master after {seconds:.2f} s", "green")
+                screen.say(f"{change.replica.name} is primary after {seconds:.2f} s", "green")
             done.append(
                 {
                     "promoted": change.replica.name,
@@ -82,7 +81,7 @@ def _choose(cluster: Cluster, options: argparse.Namespace, screen: Screen) -> li
                 screen.note(f"  {primary.name} has no replica and is skipped")
         if not found:
             raise AdminError(
-                "no master has a replica", "add one: 'clustrio cluster add-node --replica'"
+                "no primary has a replica", "add one: 'clustrio cluster add-node --replica'"
             )
         return found
     if options.node:
@@ -130,17 +129,17 @@ def _promote(
         if not own.is_replica:
             return ""
         return (
-            f"{change.replica.name} has not been elected yet; masters vote for the same shard only "
-            "once in twice cluster-node-timeout"
+            f"{change.replica.name} has not been elected yet; primaries vote for the same shard "
+            "only once in twice cluster-node-timeout"
         )
 
     wait_until(
         complaint,
-        f"{change.replica.name} is a master",
+        f"{change.replica.name} is a primary",
         options.timeout,
         screen,
-        "look at its log: it may lag behind, or a majority of masters may not answer. --force "
-        "does not need the master, --takeover does not need votes",
+        "look at its log: it may lag behind, or a majority of primaries may not answer. --force "
+        "does not need the primary, --takeover does not need votes",
     )
     wait_for_agreement(cluster, options.timeout, screen)
     _await_old_primary(cluster, change, options, screen)
@@ -150,7 +149,7 @@ def _promote(
 def _await_old_primary(
     cluster: Cluster, change: _Change, options: argparse.Namespace, screen: Screen
 ) -> None:
-    """Wait until the old master is in sync, so that no shard is left without a replica."""
+    """Wait until the old primary is in sync, so that no shard is left without a replica."""
     old = next((node for node in cluster.nodes if node.node_id == change.primary_id), None)
     if old is None or not old.is_reachable:
         return
@@ -168,7 +167,7 @@ def _await_old_primary(
 
     wait_until(
         complaint,
-        "the former master follows",
+        "the former primary follows",
         options.timeout,
         screen,
         "look at its log; if there is a password, masterauth must match",

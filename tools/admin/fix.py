@@ -33,13 +33,13 @@ def configure(parser: argparse.ArgumentParser) -> None:
         help=argparse.SUPPRESS,
     )
     parser.add_argument(
-        "--fix-with-unreachable-masters",
-        "--cluster-fix-with-unreachable-masters",
         "--fix-with-unreachable-primaries",
+        "--cluster-fix-with-unreachable-masters",
+        "--fix-with-unreachable-masters",
         "--cluster-fix-with-unreachable-primaries",
         action="store_true",
         dest="with_unreachable",
-        help="give the slots of lost masters to others",
+        help="give the slots of lost primaries to others",
     )
     parser.set_defaults(searches=True)
     add_action(parser)

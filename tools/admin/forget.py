@@ -33,7 +33,7 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
             raise AdminError(
                 f"{node.name} owns {count(len(node.line.slots), 'slot')}",
                 "use 'clustrio cluster del-node', which drains it first; if it is lost with its "
-                "slots: 'clustrio cluster fix --fix-with-unreachable-masters'",
+                "slots: 'clustrio cluster fix --fix-with-unreachable-primaries'",
             )
         if node is not None and node.is_reachable and not options.dry_run:
             screen.confirm(_question(cluster, node), is_agreed=options.yes)
@@ -46,10 +46,10 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
 
 
 def _question(cluster: Cluster, node: Member) -> str:
-    role = "a master without slots"
+    role = "a primary without slots"
     if not node.is_primary:
         primary = next((n for n in cluster.nodes if n.node_id == node.line.primary_id), None)
-        role = f"a replica of {primary.name if primary else 'an unknown master'}"
+        role = f"a replica of {primary.name if primary else 'an unknown primary'}"
     return f"{node.name} is alive, and {role}. Forget it anyway?"
 
 

@@ -1,4 +1,4 @@
-"""List the masters with their keys, slots and replicas."""
+"""List the primaries with their keys, slots and replicas."""
 
 import argparse
 
@@ -29,7 +29,7 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
                 problems.append(Problem("unreachable", node.failure.text, (node.name,)))
             rows.append(_row(node, keys, len(cluster.replicas_of(node))))
     screen.table(
-        ("master", "id", ">keys", ">slots", ">replicas"),
+        ("primary", "id", ">keys", ">slots", ">replicas"),
         [
             (
                 str(row["address"]),
@@ -45,9 +45,10 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
         screen.say(problem.text, "red")
     per_slot = total / 16_384
     screen.say(
-        f"{count(total, 'key')} in {count(len(rows), 'master')}, {per_slot:.2f} per slot on average"
+        f"{count(total, 'key')} in {count(len(rows), 'primary')}, "
+        f"{per_slot:.2f} per slot on average"
     )
-    return Report(not problems, {"masters": rows, "keys": total, "keys_per_slot": per_slot})
+    return Report(not problems, {"primaries": rows, "keys": total, "keys_per_slot": per_slot})
 
 
 def _row(node: Member, keys: int | None, replicas: int) -> dict[str, Json]:

@@ -90,7 +90,7 @@ def wait_until_all_know(
 def wait_until_following(
     connection: Connection, primary_id: str, timeout_s: float, screen: Screen
 ) -> float:
-    """Wait until a replica has the data of its master."""
+    """Wait until a replica has the data of its primary."""
 
     def complaint() -> str:
         name = str(connection.address)

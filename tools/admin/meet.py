@@ -1,6 +1,6 @@
 """Introduce a node to the cluster, and wait until all nodes know each other.
 
-Nothing else changes: the node is a master without slots.
+Nothing else changes: the node is a primary without slots.
 """
 
 import argparse

@@ -34,7 +34,7 @@ ATOMIC_SLOTS_MAX: Final = 512
 _TRIES: Final = 3
 _POLL_S: Final = 0.02
 _ALREADY_OWNER: Final = "already the owner"
-_NOT_A_MASTER: Final = "SETSLOT only with masters"
+_NOT_A_PRIMARY: Final = "SETSLOT only with masters"
 _PASSING: Final = ("CLUSTERDOWN", "LOADING", "TRYAGAIN")
 _AGAIN: Final = (
     "run the same command again once the node or its replica serves, or 'clustrio cluster fix'; "
@@ -235,9 +235,9 @@ class Mover:
         try:
             source.connection.call(*words)
         except ReplyError as failure:
-            if _NOT_A_MASTER not in failure.reply:
+            if _NOT_A_PRIMARY not in failure.reply:
                 raise
-            # Gossip was faster, and a master that has lost its last slot becomes a replica.
+            # Gossip was faster, and a primary that has lost its last slot becomes a replica.
 
     def move_keys(self, slot: int, source: Member, target: Member) -> int:
         """Move keys until the source has none left in the slot; returns their number."""

@@ -13,7 +13,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def rows_of(cluster: Cluster) -> list[dict[str, Json]]:
-    """All nodes, each master followed by its replicas."""
+    """All nodes, each primary followed by its replicas."""
     ordered = cluster.in_order
     samples = sample_all(ordered, "replication")
     rows: list[dict[str, Json]] = []
@@ -22,7 +22,7 @@ def rows_of(cluster: Cluster) -> list[dict[str, Json]]:
         rows.append(
             {
                 **facts_of(cluster, node),
-                "master": None if node.is_primary else node.line.primary_id,
+                "primary": None if node.is_primary else node.line.primary_id,
                 "config_epoch": node.line.config_epoch,
                 "link": own.info.get("master_link_status") if own else None,
                 "offset": own.offset if own else None,

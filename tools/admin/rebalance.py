@@ -1,4 +1,4 @@
-"""Even out the masters: the numbers of their slots, keys or operations, or their memory.
+"""Even out the primaries: the numbers of their slots, keys or operations, or their memory.
 
 If it was interrupted, run it again: the new plan is the rest of the first one.
 """
@@ -35,7 +35,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         action="extend",
         default=[],
         metavar="NODE=WEIGHT",
-        help="relative share of a master, 1 by default; 0 empties it",
+        help="relative share of a primary, 1 by default; 0 empties it",
     )
     parser.add_argument(
         "--threshold",
@@ -46,13 +46,13 @@ def configure(parser: argparse.ArgumentParser) -> None:
         help="ignore smaller differences (default: %(default)g)",
     )
     parser.add_argument(
-        "--use-empty-masters",
-        "--cluster-use-empty-masters",
         "--use-empty-primaries",
+        "--cluster-use-empty-masters",
+        "--use-empty-masters",
         "--cluster-use-empty-primaries",
         action="store_true",
         dest="use_empty",
-        help="also give slots to masters without any",
+        help="also give slots to primaries without any",
     )
     parser.add_argument(
         "--by", choices=tuple(_UNITS), default="slots", help="what to even out (default: slots)"

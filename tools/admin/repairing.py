@@ -38,10 +38,12 @@ def repair_plan(
         raise AdminError(
             f"there is something to repair, but {plan.refusal.value}: {', '.join(lost)}",
             "start them again, or promote a replica ('clustrio cluster failover --takeover'); if "
-            "they are gone for good: 'clustrio cluster fix --fix-with-unreachable-masters'",
+            "they are gone for good: 'clustrio cluster fix --fix-with-unreachable-primaries'",
         )
     if plan.refusal is not None:
-        raise AdminError(plan.refusal.value, "start a master, or promote a replica with --takeover")
+        raise AdminError(
+            plan.refusal.value, "start a primary, or promote a replica with --takeover"
+        )
     return plan
 
 

@@ -1,4 +1,4 @@
-"""Make a node the replica of a master, and wait until it is in sync."""
+"""Make a node the replica of a primary, and wait until it is in sync."""
 
 import argparse
 
@@ -13,7 +13,7 @@ from .waiting import wait_for_agreement
 
 def configure(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("node", metavar="NODE", help="id or HOST:PORT of the node")
-    parser.add_argument("primary", metavar="MASTER", help="id or HOST:PORT of its master")
+    parser.add_argument("primary", metavar="PRIMARY", help="id or HOST:PORT of its primary")
     parser.add_argument("address", nargs="*", metavar="HOST:PORT", help="any node of the cluster")
     add_action(parser)
 
@@ -23,9 +23,9 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
     with Cluster(seed_address(seed), access_of(options)) as cluster:
         node, primary = cluster.find(options.node), cluster.find(options.primary)
         if not primary.is_primary:
-            raise AdminError(f"{primary.name} is a replica", "choose a master")
+            raise AdminError(f"{primary.name} is a replica", "choose a primary")
         if node is primary:
-            raise AdminError(f"{node.name} cannot follow itself", "choose another master")
+            raise AdminError(f"{node.name} cannot follow itself", "choose another primary")
         if node.is_primary and node.line.slots:
             raise AdminError(
                 f"{node.name} owns {count(len(node.line.slots), 'slot')}",
@@ -41,8 +41,8 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
             "dry_run": options.dry_run,
             "node": node.name,
             "id": node.node_id,
-            "master": primary.name,
-            "master_id": primary.node_id,
+            "primary": primary.name,
+            "primary_id": primary.node_id,
         }
         if not options.dry_run:
             candidate = Candidate(node.connection, node.node_id, node.line.bus_port)

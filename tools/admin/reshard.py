@@ -1,4 +1,4 @@
-"""Move slots to a master: a number of them (--slots), up to a total (--until), or given ones
+"""Move slots to a primary: a number of them (--slots), up to a total (--until), or given ones
 (--slot-ranges).
 
 If it was interrupted, run it again: it first finishes the slots that are half moved. With
@@ -25,13 +25,13 @@ from .topology import Cluster, Member
 
 def configure(parser: argparse.ArgumentParser) -> None:
     add_address(parser)
-    parser.add_argument("--to", "--cluster-to", metavar="NODE", help="id or HOST:PORT of a master")
+    parser.add_argument("--to", "--cluster-to", metavar="NODE", help="id or HOST:PORT of a primary")
     parser.add_argument(
         "--from",
         "--cluster-from",
         dest="sources",
         metavar="NODE,...",
-        help="the masters that give slots, or 'all' (the default)",
+        help="the primaries that give slots, or 'all' (the default)",
     )
     which = parser.add_mutually_exclusive_group()
     which.add_argument(
@@ -49,7 +49,7 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
         target = cluster.find(options.to)
         if not target.is_primary:
             primary = target.line.primary_id or ""
-            way_out = f"give its master: --to {primary[:8]}"
+            way_out = f"give its primary: --to {primary[:8]}"
             raise AdminError(f"{target.name} is a replica", way_out)
         how = move_options(options)
         finisher = Mover(cluster, how, screen)
@@ -116,7 +116,7 @@ def _ask_what_is_missing(cluster: Cluster, options: argparse.Namespace, screen: 
     if not is_counted:
         options.slots = _asked_number("How many slots are to be moved? ")
     if not options.to:
-        options.to = _asked("To which master (id or HOST:PORT)? ")
+        options.to = _asked("To which primary (id or HOST:PORT)? ")
         options.sources = options.sources or _asked("From which ones (comma between, or all)? ")
 
 

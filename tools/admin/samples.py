@@ -110,7 +110,7 @@ def facts_of(cluster: Cluster, node: Member) -> dict[str, Json]:
     return {
         "address": node.name,
         "id": node.node_id,
-        "role": "master" if node.is_primary else "replica",
+        "role": "primary" if node.is_primary else "replica",
         "health": cluster.health_of(node),
         "slots": len(node.line.slots),
         "slot_ranges": node.line.slots.text(),

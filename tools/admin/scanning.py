@@ -1,7 +1,7 @@
 """Reading all keys of a cluster, node by node, for `bigkeys` and `hotkeys`.
 
-Only masters with slots are read, in small steps, with pauses if asked for, so that a cluster in use
-hardly notices.
+Only primaries with slots are read, in small steps, with pauses if asked for, so that a cluster in
+use hardly notices.
 """
 
 import heapq
@@ -32,7 +32,7 @@ class Leaders:
 def scanned(
     cluster: Cluster, screen: Screen, what: str, *, keys_at_once: int, pause_s: float
 ) -> Iterator[tuple[Member, list[bytes]]]:
-    """Scan all masters; yields batches of keys with their node."""
+    """Scan all primaries; yields batches of keys with their node."""
     nodes = [node for node in cluster.primaries if node.line.slots]
     require_reachable(nodes, "to see all keys")
     total = sum(node.connection.number("DBSIZE") for node in nodes)

@@ -91,7 +91,7 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
     if uncovered:
         screen.say(f"? no owner: {uncovered.text()}", "red")
     fields: dict[str, Json] = {
-        "masters": [_row(node) for node in owners],
+        "primaries": [_row(node) for node in owners],
         "open": opened.text(),
         "uncovered": uncovered.text(),
     }

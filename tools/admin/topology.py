@@ -27,7 +27,7 @@ _UNUSABLE: Final = frozenset({"noaddr", "handshake"})
 #: The maximum length of slot lists in messages.
 _SLOTS_SHOWN: Final = 60
 
-#: For each member: its ID, its master, and its slots.
+#: For each member: its ID, its primary, and its slots.
 Shape = tuple[tuple[str, str | None, str], ...]
 
 
@@ -71,7 +71,7 @@ class Member:
 
 
 def _order(node: Member) -> tuple[bool, int, str]:
-    """Sort key: masters by their lowest slot, empty masters, replicas."""
+    """Sort key: primaries by their lowest slot, empty primaries, replicas."""
     slots = node.line.slots
     return node.line.is_replica, slots.minimum() if slots else SLOT_COUNT, node.name
 
@@ -163,7 +163,7 @@ class Cluster(AbstractContextManager["Cluster"]):
 
     @property
     def in_order(self) -> list[Member]:
-        """All members, each master followed by its replicas."""
+        """All members, each primary followed by its replicas."""
         found = [each for node in self.primaries for each in (node, *self.replicas_of(node))]
         return found + [node for node in self.nodes if node not in found]
 
@@ -196,7 +196,7 @@ class Cluster(AbstractContextManager["Cluster"]):
         )
 
     def plan_primaries(self) -> list[Primary]:
-        """The masters in the format of the planners."""
+        """The primaries in the format of the planners."""
         return [Primary(node.node_id, node.line.slots) for node in self.primaries]
 
     def uncovered(self) -> SlotSet:
@@ -236,7 +236,7 @@ def _in_words(
         return f"sees {subject} as a replica of {names.get(primary_id, primary_id[:8])}"
     if len(slots) > _SLOTS_SHOWN:
         slots = slots[:_SLOTS_SHOWN] + "..."
-    return f"sees {subject} as a master with {(slots and 'slots ' + slots) or 'no slots'}"
+    return f"sees {subject} as a primary with {(slots and 'slots ' + slots) or 'no slots'}"
 
 
 def require_reachable(nodes: Iterable[Member], purpose: str) -> None:

@@ -12,7 +12,7 @@ from .screen import Screen
 from .topology import Cluster
 
 _POLL_S: Final = 0.05
-#: Temporary errors; replicas return LOADING while they load the data of their master.
+#: Temporary errors; replicas return LOADING while they load the data of their primary.
 _PASSING: Final = frozenset({"LOADING", "BUSY", "CLUSTERDOWN", "TRYAGAIN"})
 _NOTE_AFTER_S: Final = 1.0
 

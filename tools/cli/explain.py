@@ -51,8 +51,8 @@ def _owners(client: ClusterConnection, slot: int) -> dict[str, Json]:
         return {}
     for primary, slots, replicas in _shards(reply):
         if slot in slots:
-            return {"owner": primary, "replicas": replicas}
-    return {"owner": None, "replicas": []}
+            return {"primary": primary, "replicas": replicas}
+    return {"primary": None, "replicas": []}
 
 
 def _shards(nodes: TypedReply) -> Iterator[tuple[str, SlotSet, list[Json]]]:
@@ -74,11 +74,13 @@ def in_words(found: Mapping[str, Json]) -> str:
     tag = found["hash_tag"]
     why = "of the whole key" if tag is None else f"of the part in braces, {tag!r}, alone"
     lines = [f"slot      {found['slot']}, the hash {why}"]
-    if "owner" in found:
+    if "primary" in found:
         replicas = found["replicas"]
         assert isinstance(replicas, list)
-        copies = f", copied to {', '.join(map(str, replicas))}" if replicas else ", without a copy"
-        lines.append(f"owner     {found['owner']}{copies}" if found["owner"] else "owner     none")
+        more = f"; replicas: {', '.join(map(str, replicas)) or 'none'}"
+        lines.append(
+            f"primary   {found['primary']}{more}" if found["primary"] else "primary   none"
+        )
     if "error" in found:
         return "\n".join([*lines, f"(error) {found['error']}"])
     if not found["exists"]:

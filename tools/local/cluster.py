@@ -3,7 +3,7 @@
     with LocalCluster() as cluster:
         client = cluster.client()
         client.set("key", "value")
-        lost = cluster.kill(cluster.master_of("key"))
+        lost = cluster.kill(cluster.primary_of("key"))
         cluster.wait_for_failover(lost)
 
 Rules: all calls block, for callers of any kind; `async with` starts and ends the cluster without
@@ -90,7 +90,7 @@ class LocalCluster:
 
     def __init__(
         self,
-        masters: int | None = None,
+        primaries: int | None = None,
         replicas: int | None = None,
         *,
         mode: str | None = None,
@@ -113,7 +113,7 @@ class LocalCluster:
     ) -> None:
         """Describe a cluster; `with` or `start()` starts it.
 
-        masters, replicas: 3 masters with 1 replica each by default.
+        primaries, replicas: 3 primaries with 1 replica each by default.
         mode: "threads" of this process, or "processes", which is the default on a busy machine.
         node_timeout_ms: more on a busy machine, like all time limits.
         server: what to run instead of Clustrio: a command, or those of some nodes, by number.
@@ -128,10 +128,10 @@ class LocalCluster:
         presets: nodes take no snapshots, copy without delay and allow DEBUG; else, the defaults.
         on_look: gets the state of each node while they start, and their number.
         """
-        self._wanted_shape = masters, replicas
-        self._shape = shape_of(masters, replicas)
+        self._wanted_shape = primaries, replicas
+        self._shape = shape_of(primaries, replicas)
         self._server, self._mix = server, mix
-        commands_of(server, self._shape.node_count, self.masters, mix=mix)
+        commands_of(server, self._shape.node_count, self.primaries, mix=mix)
         # Threads take turns, which is too slow if each turn has to be waited for.
         self.mode = mode or (PROCESSES if server is not None or slowness() > 1 else THREADS)
         if self.mode not in (THREADS, PROCESSES):
@@ -184,9 +184,11 @@ class LocalCluster:
                 count, self._port, relayed=self._relayed, direct_clients=self._serves_directly
             )
             self._stack.callback(ports.close)
-            commands = commands_of(self._server, count, self.masters, mix=self._mix)
-            masters = self.masters if self._is_formed else 0
-            self._plans = plan_nodes(masters, self.replicas, ports.nodes, path, commands, self.seed)
+            commands = commands_of(self._server, count, self.primaries, mix=self._mix)
+            primaries = self.primaries if self._is_formed else 0
+            self._plans = plan_nodes(
+                primaries, self.replicas, ports.nodes, path, commands, self.seed
+            )
             if is_continued:
                 self._plans = continued(self._plans)
             self._engine = self._new_engine()
@@ -211,13 +213,13 @@ class LocalCluster:
         return found is not None
 
     @property
-    def masters(self) -> int:
-        """How many masters the cluster started with."""
-        return self._shape.masters
+    def primaries(self) -> int:
+        """How many primaries the cluster started with."""
+        return self._shape.primaries
 
     @property
     def replicas(self) -> int:
-        """How many replicas each master started with."""
+        """How many replicas each primary started with."""
         return self._shape.replicas
 
     def _new_engine(self) -> Engine:
@@ -335,16 +337,16 @@ class LocalCluster:
     # --- nodes, addresses and clients ---------------------------------------------------------
 
     def node(self, node: Node | int) -> Node:
-        """Convert a number to a node; nodes are returned as they are."""
+        """The node with this number, counted from 1; nodes are returned as they are."""
         if isinstance(node, Node):
             return node
         if not self.nodes:
             raise LocalClusterError(_NOT_RUNNING)
-        if not isinstance(node, int) or not 0 <= node < len(self.nodes):
+        if not isinstance(node, int) or not 1 <= node <= len(self.nodes):
             raise LocalClusterError(
-                f"there is no nodes[{node!r}]: the indexes are 0 to {len(self.nodes) - 1}"
+                f"there is no node {node!r}: the nodes are 1 to {len(self.nodes)}"
             )
-        return self.nodes[node]
+        return self.nodes[node - 1]
 
     @property
     def url(self) -> str:
@@ -399,13 +401,13 @@ class LocalCluster:
         """How each node sees the cluster at this moment."""
         return take_snapshot(self.nodes)
 
-    def master_of(self, key: str | bytes) -> Node:
+    def primary_of(self, key: str | bytes) -> Node:
         """The node that serves a key; if two claim it, the one with the newer claim."""
         if not isinstance(key, str | bytes):
-            raise LocalClusterError(f"a key is text or bytes, not {key!r}; see master_of_slot")
-        return self.master_of_slot(key_slot(key if isinstance(key, bytes) else key.encode()))
+            raise LocalClusterError(f"a key is text or bytes, not {key!r}; see primary_of_slot")
+        return self.primary_of_slot(key_slot(key if isinstance(key, bytes) else key.encode()))
 
-    def master_of_slot(self, slot: int) -> Node:
+    def primary_of_slot(self, slot: int) -> Node:
         """The node that serves a slot."""
         claims = []
         for node in self.nodes:
@@ -418,10 +420,10 @@ class LocalCluster:
             raise LocalClusterError(f"no node serves slot {slot}:\n{self.snapshot()}")
         return max(claims, key=lambda claim: claim[0])[1]
 
-    def replicas_of(self, master: Node | int) -> list[Node]:
+    def replicas_of(self, primary: Node | int) -> list[Node]:
         """The replicas of a node, as it sees them."""
-        master = self.node(master)
-        known = master.lines()
+        primary = self.node(primary)
+        known = primary.lines()
         own_id = own_line(known).node_id
         addresses = {
             str(line.address)
@@ -570,7 +572,7 @@ class LocalCluster:
             )
         return self._relay
 
-    def _numbers(self, side: Side) -> set[int]:
+    def _indexes(self, side: Side) -> set[int]:
         if isinstance(side, str):
             if side != CLIENTS_SIDE:
                 raise LocalClusterError(f"a side is a node, or {CLIENTS_SIDE!r}, not {side!r}")
@@ -579,11 +581,11 @@ class LocalCluster:
             return {CLIENTS}
         if isinstance(side, Node | int):
             return {self.node(side).index}
-        return {number for each in side for number in self._numbers(each)}
+        return {index for each in side for index in self._indexes(each)}
 
     def pairs(self, a: Side, b: Side, *, one_way: bool = False) -> set[Pair]:
         """The links between two sides: (sender, receiver); with `one_way`, from `a` to `b` only."""
-        pairs = {(x, y) for x in self._numbers(a) for y in self._numbers(b) if x != y}
+        pairs = {(x, y) for x in self._indexes(a) for y in self._indexes(b) if x != y}
         return pairs if one_way else pairs | {(y, x) for x, y in pairs}
 
     def partition(self, a: Side, b: Side, *, one_way: bool = False) -> None:
@@ -592,7 +594,7 @@ class LocalCluster:
         A side is a node, several nodes, or "clients".
         """
         pairs = self.pairs(a, b, one_way=one_way)
-        sides = [", ".join(map(_side_name, sorted(self._numbers(side)))) for side in (a, b)]
+        sides = [", ".join(map(_side_name, sorted(self._indexes(side)))) for side in (a, b)]
         self._altered(f"{sides[0]} was cut off from {sides[1]}")
         self.relay.run(lambda rules: rules.cuts.update(pairs))
 
@@ -658,11 +660,13 @@ class LocalCluster:
 
     def free_disk(self, node: Node | int | None = None) -> None:
         """Free the disk of one node, or of all."""
-        for number in list(self._full_disks) if node is None else [self.node(node).index]:
-            self._set_disk_full(self.nodes[number], is_full=False)
+        for index in list(self._full_disks) if node is None else [self.node(node).index]:
+            self._set_disk_full(self.nodes[index], is_full=False)
 
     def _set_disk_full(self, node: Node, *, is_full: bool) -> Node:
-        self._altered(f"the disk of node {node.index} {'is full' if is_full else 'has room again'}")
+        self._altered(
+            f"the disk of node {node.number} {'is full' if is_full else 'has room again'}"
+        )
         if node.is_running:
             self.engine.set_disk_full(node.index, is_full=is_full)
         (self._full_disks.add if is_full else self._full_disks.discard)(node.index)
@@ -673,7 +677,7 @@ class LocalCluster:
     def failover(self, replica: Node | int, option: str = "", timeout_s: float = 30.0) -> float:
         """Promote a replica (`option`: FORCE or TAKEOVER); returns the seconds it took."""
         replica = self.node(replica)
-        self._altered(f"node {replica.index} was asked to take over")
+        self._altered(f"node {replica.number} was asked to take over")
         replica.call("CLUSTER", "FAILOVER", *([option] if option else []))
 
         def missing() -> str:
@@ -683,8 +687,10 @@ class LocalCluster:
 
     def open_slot(self, slot: int, to: Node | int) -> Node:
         """Leave a slot half moved: MIGRATING at its owner, IMPORTING at `to`."""
-        target, source = self.node(to), self.master_of_slot(slot)
-        self._altered(f"slot {slot} began to move from node {source.index} to node {target.index}")
+        target, source = self.node(to), self.primary_of_slot(slot)
+        self._altered(
+            f"slot {slot} began to move from node {source.number} to node {target.number}"
+        )
         if source is not target:
             target.call("CLUSTER", "SETSLOT", slot, "IMPORTING", live_id(source))
             source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", live_id(target))
@@ -706,7 +712,7 @@ class LocalCluster:
             # Tell the target first, because clients are redirected to it as soon as others know.
             others = [node for node in self.nodes if node not in (source, target) and node.is_up]
             for node in (target, source, *others):
-                if node in (target, source) or node.role == "master":
+                if node in (target, source) or node.role == "primary":
                     node.call("CLUSTER", "SETSLOT", slot, "NODE", owner)
         return moved
 
@@ -714,11 +720,11 @@ class LocalCluster:
         """Move slots as a whole, which is the only way between durable shards."""
         moved = 0
         while slots:
-            source = self.master_of_slot(slots.minimum())
+            source = self.primary_of_slot(slots.minimum())
             own = slots & source.own_line().slots
             slots -= own
             if own and source is not target:
-                self._altered(f"slots {own.text()} began to move to node {target.index}")
+                self._altered(f"slots {own.text()} began to move to node {target.number}")
                 moved += count_keys(source, own)
                 move_whole(source, target, own)
         return moved
@@ -745,13 +751,13 @@ class LocalCluster:
             slot = key_slot(key if isinstance(key, bytes) else key.encode())
         if node is None and slot is None:
             raise LocalClusterError("script() needs a key, a slot or a node")
-        teller = self.master_of_slot(slot or 0) if node is None else self.node(node)
+        teller = self.primary_of_slot(slot or 0) if node is None else self.node(node)
         address = (teller if target is None else self.node(target)).address
         rule = ScriptedReply(
             reply_text(reply, slot, address), command and command.lower(), slot, times
         )
         self.engine.script(teller.index, rule)
-        self.done.append((time.monotonic(), f"node {teller.index} was told to answer {reply}"))
+        self.done.append((time.monotonic(), f"node {teller.number} was told to answer {reply}"))
         self._scripted = True
         return teller
 
@@ -774,14 +780,14 @@ class LocalCluster:
     def reset(self) -> None:
         """Restore the initial state: no data, all nodes running, original roles and slots.
 
-        If only data has changed, this is a FLUSHALL on each master. Otherwise the nodes are
+        If only data has changed, this is a FLUSHALL on each primary. Otherwise the nodes are
         restarted with new files at the same ports.
         """
         self.heal()
         self.free_disk()
         self.clear_scripts()
         if not self._is_altered and is_as_planned(self.nodes, self._plans):
-            for node in self.nodes[: self.masters]:
+            for node in self.nodes[: self.primaries]:
                 node.call("FLUSHALL")
             self.began_s = time.monotonic()
             return
@@ -804,5 +810,5 @@ def _checked(options: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
     return tuple(with_place(options))
 
 
-def _side_name(number: int) -> str:
-    return "clients" if number == CLIENTS else f"node {number}"
+def _side_name(index: int) -> str:
+    return "clients" if index == CLIENTS else f"node {index + 1}"

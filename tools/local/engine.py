@@ -75,13 +75,15 @@ def command_words(server: Command | None) -> tuple[str, ...] | None:
 
 
 def commands_of(
-    server: Command | Mapping[int, Command] | None, count: int, masters: int, *, mix: bool
+    server: Command | Mapping[int, Command] | None, count: int, primaries: int, *, mix: bool
 ) -> list[tuple[str, ...] | None]:
-    """The command of each node; with `mix`, a replica and its master are of different kinds."""
+    """The command of each node; with `mix`, a replica and its primary are of different kinds."""
     if isinstance(server, Mapping):
-        return [command_words(server.get(index)) for index in range(count)]
+        if 0 in server:
+            raise LocalClusterError("there is no node 0 for a server: nodes count from 1")
+        return [command_words(server.get(number)) for number in range(1, count + 1)]
     command = command_words(server)
     return [
-        None if mix and (index % masters + index // masters) % 2 else command
+        None if mix and (index % primaries + index // primaries) % 2 else command
         for index in range(count)
     ]

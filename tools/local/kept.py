@@ -1,7 +1,8 @@
 """What a folder holds of a cluster that ran there, so that the next start can continue it.
 
 Each node keeps its own nodes.conf. `cluster.json` beside the nodes' folders records how many
-masters and replicas the cluster was started with, which the roles no longer tell after a failover.
+primaries and replicas the cluster was started with, which the roles no longer tell after a
+failover.
 """
 
 import fcntl
@@ -27,32 +28,32 @@ _START_ANEW: Final = "or start anew and delete its data: --fresh (in Python, fre
 
 @frozen
 class ClusterShape:
-    """The number of masters, of replicas for each, and of nodes that were added later."""
+    """The number of primaries, of replicas for each, and of nodes that were added later."""
 
-    masters: int
+    primaries: int
     replicas: int
     added: int = 0
 
     @property
     def node_count(self) -> int:
-        return self.masters * (1 + self.replicas) + self.added
+        return self.primaries * (1 + self.replicas) + self.added
 
     def __str__(self) -> str:
-        masters = "1 master" if self.masters == 1 else f"{self.masters} masters"
+        primaries = "1 primary" if self.primaries == 1 else f"{self.primaries} primaries"
         replicas = "1 replica" if self.replicas == 1 else f"{self.replicas} replicas"
         added = f" and {self.added} more" if self.added else ""
-        return f"{masters} with {replicas}{'' if self.masters == 1 else ' each'}{added}"
+        return f"{primaries} with {replicas}{'' if self.primaries == 1 else ' each'}{added}"
 
 
-def shape_of(masters: int | None, replicas: int | None) -> ClusterShape:
-    """The requested shape; by default, three masters with one replica each."""
-    shape = ClusterShape(3 if masters is None else masters, 1 if replicas is None else replicas)
-    check_shape(shape.masters, shape.replicas)
+def shape_of(primaries: int | None, replicas: int | None) -> ClusterShape:
+    """The requested shape; by default, three primaries with one replica each."""
+    shape = ClusterShape(3 if primaries is None else primaries, 1 if replicas is None else replicas)
+    check_shape(shape.primaries, shape.replicas)
     return shape
 
 
 def shape_to_continue(
-    folder: Path, masters: int | None, replicas: int | None
+    folder: Path, primaries: int | None, replicas: int | None
 ) -> ClusterShape | None:
     """The shape of the cluster in a folder; None if there is none.
 
@@ -65,19 +66,19 @@ def shape_to_continue(
     shape = _recorded_shape(folder)
     if shape is None:
         if (
-            masters is None
+            primaries is None
             or replicas is None
-            or ClusterShape(masters, replicas).node_count != count
+            or ClusterShape(primaries, replicas).node_count != count
         ):
             raise LocalClusterError(
                 f"{folder} holds {count} nodes, but no {_SHAPE_FILE} says which cluster they "
-                "form. Give the numbers of masters and replicas that it was started with to "
+                "form. Give the numbers of primaries and replicas that it was started with to "
                 f"continue it, {_START_ANEW}"
             )
-        return ClusterShape(masters, replicas)
+        return ClusterShape(primaries, replicas)
     wanted = evolve(
         shape,
-        masters=shape.masters if masters is None else masters,
+        primaries=shape.primaries if primaries is None else primaries,
         replicas=shape.replicas if replicas is None else replicas,
     )
     if wanted != shape:
@@ -98,7 +99,7 @@ def _recorded_shape(folder: Path) -> ClusterShape | None:
     try:
         facts = json.loads(path.read_text(encoding="utf-8"))
         return ClusterShape(
-            int(facts["masters"]), int(facts["replicas"]), int(facts.get("added", 0))
+            int(facts["primaries"]), int(facts["replicas"]), int(facts.get("added", 0))
         )
     except FileNotFoundError:
         return None

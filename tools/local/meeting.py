@@ -21,13 +21,13 @@ def running(
 ) -> Iterator[list[Node]]:
     """Start this number of nodes of each kind, Clustrio's first, as processes.
 
-    The last ones are replicas of the first ones, if each master is to have `replicas`.
+    The last ones are replicas of the first ones, if each primary is to have `replicas`.
     """
     with LocalCluster(
         (clustrio + redis) // (1 + replicas),
         replicas,
         mode=PROCESSES,
-        server=dict.fromkeys(range(clustrio, clustrio + redis), "redis-server"),
+        server=dict.fromkeys(range(clustrio + 1, clustrio + redis + 1), "redis-server"),
         formed=formed,
         node_timeout_ms=timeout_ms,
         relayed=False,

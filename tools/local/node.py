@@ -57,12 +57,12 @@ class Node:
 
     @property
     def index(self) -> int:
-        """Its index in `nodes`; masters come first."""
+        """Its index in `nodes`; primaries come first."""
         return self.plan.index
 
     @property
     def number(self) -> int:
-        """What texts call the node: they count from 1, as the live page does."""
+        """Its number, from 1: `cluster.node(number)`, and what reports and folders call it."""
         return self.plan.number
 
     @property
@@ -193,8 +193,8 @@ class Node:
 
     @property
     def role(self) -> str:
-        """`master` or `replica`, as the node itself sees it now."""
-        return "replica" if self.own_line().is_replica else "master"
+        """`primary` or `replica`, as the node itself sees it now."""
+        return "replica" if self.own_line().is_replica else "primary"
 
     def serves(self, slot: int) -> bool:
         """Whether it considers itself the owner of a slot."""

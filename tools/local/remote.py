@@ -81,16 +81,16 @@ class RemoteCluster:
         return self.act(f"/nodes/{node}/restart")
 
     def failover(self, node: int) -> int:
-        """Have a copy take over; of a primary, its first copy does."""
+        """Have a replica take over; of a primary, its first replica does."""
         return self.act(f"/nodes/{node}/failover")
 
     def move(self, source: int, target: int, count: int) -> int:
         """Move slots from one primary to another."""
         return self.act("/slots/move", **{"from": source, "to": target, "count": count})
 
-    def add_node(self, copy_of: int | None = None) -> int:
-        """Start one more node: a copy of that one, or a primary that takes its share of slots."""
-        return self.act("/nodes", copy_of=copy_of)
+    def add_node(self, replica_of: int | None = None) -> int:
+        """Start another node: a replica of that one, or a primary that takes a share of slots."""
+        return self.act("/nodes", replica_of=replica_of)
 
     def say(self, key: str, reply: str, times: int = 1, command: str | None = None) -> int:
         """The next requests on a key get this reply: TRYAGAIN, CLUSTERDOWN, or any error text."""

@@ -66,40 +66,40 @@ def slot_ranges(count: int) -> list[range]:
     return [range(first, last) for first, last in pairwise(borders)]
 
 
-def check_shape(masters: int, replicas: int) -> None:
+def check_shape(primaries: int, replicas: int) -> None:
     """Raise an error if the numbers are impossible."""
-    if not 1 <= masters <= 1000:
-        raise LocalClusterError(f"a cluster needs 1 to 1000 masters, not {masters}")
+    if not 1 <= primaries <= 1000:
+        raise LocalClusterError(f"a cluster needs 1 to 1000 primaries, not {primaries}")
     if replicas < 0:
-        raise LocalClusterError(f"a master cannot have {replicas} replicas")
+        raise LocalClusterError(f"a primary cannot have {replicas} replicas")
 
 
 def plan_nodes(
-    masters: int,
+    primaries: int,
     replicas: int,
     ports: Sequence[Ports],
     folder: Path,
     commands: Sequence[tuple[str, ...] | None],
     seed: int,
 ) -> list[NodePlan]:
-    """The masters, then the first replica of each, then the second ones, then those that know
+    """The primaries, then the first replica of each, then the second ones, then those that know
     no others.
     """
     chance = random.Random(f"nodes {seed}")
-    count = masters * (1 + replicas)
+    count = primaries * (1 + replicas)
     node_ids = [f"{chance.getrandbits(160):040x}" for _ in range(count)]
-    shard_ids = [f"{chance.getrandbits(160):040x}" for _ in range(masters)]
-    ranges = slot_ranges(masters) if masters else []
+    shard_ids = [f"{chance.getrandbits(160):040x}" for _ in range(primaries)]
+    ranges = slot_ranges(primaries) if primaries else []
     members = [
         NodePlan(
             index=index,
             node_id=node_ids[index],
-            shard_id=shard_ids[index % masters],
+            shard_id=shard_ids[index % primaries],
             ports=ports[index],
-            folder=folder / f"node-{index}",
-            primary_index=None if index < masters else index % masters,
-            slots=ranges[index] if index < masters else range(0),
-            config_epoch=index % masters + 1,
+            folder=folder / f"node-{index + 1}",
+            primary_index=None if index < primaries else index % primaries,
+            slots=ranges[index] if index < primaries else range(0),
+            config_epoch=index % primaries + 1,
             command=commands[index],
         )
         for index in range(count)
@@ -113,14 +113,14 @@ def plan_nodes(
 def added_plan(
     index: int, ports: Ports, folder: Path, command: tuple[str, ...] | None, seed: int
 ) -> NodePlan:
-    """An additional node: a master without slots, which knows no others."""
+    """An additional node: a primary without slots, which knows no others."""
     chance = random.Random(f"node {index} {seed}")
     return NodePlan(
         index=index,
         node_id=f"{chance.getrandbits(160):040x}",
         shard_id=f"{chance.getrandbits(160):040x}",
         ports=ports,
-        folder=folder / f"node-{index}",
+        folder=folder / f"node-{index + 1}",
         primary_index=None,
         slots=range(0),
         config_epoch=0,

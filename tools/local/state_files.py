@@ -42,7 +42,7 @@ class RunningCluster:
     supervisor_pid: int
     folder: str
     ports: list[int]
-    masters: int
+    primaries: int
 
 
 def state_folder() -> Path:

@@ -71,7 +71,7 @@ class Snapshot:
 
 
 def _role(line: Line) -> str:
-    return "replica" if line.is_replica else "master"
+    return "replica" if line.is_replica else "primary"
 
 
 def view_of(node: Node) -> SeenCluster:

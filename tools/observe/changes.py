@@ -44,7 +44,7 @@ class NodeState:
 
     name: str
     is_reachable: bool
-    #: The master that it follows; the last known one while it doesn't answer.
+    #: The primary that it follows; the last known one while it doesn't answer.
     primary_id: str | None
     slots: SlotSet = field(factory=SlotSet)
     config_epoch: int = 0
@@ -113,7 +113,7 @@ def _role(old: NodeState, now: NodeState, after: Picture) -> Iterator[ViewChange
     if now.primary_id == old.primary_id:
         return
     if now.primary_id is None:
-        yield ViewChange("promoted", now.name, f"{now.name} is a master now")
+        yield ViewChange("promoted", now.name, f"{now.name} is a primary now")
     else:
         primary = after.get(now.primary_id)
         name = primary.name if primary else now.primary_id[:8]

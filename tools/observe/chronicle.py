@@ -27,7 +27,7 @@ class NewNode:
 
     node_id: str
     address: str
-    copy_of: int | None
+    replica_of: int | None
     slots: SlotSet
 
 
@@ -38,7 +38,7 @@ class _Node:
     number: int
     node_id: str
     address: str
-    copy_of: int | None
+    replica_of: int | None
     slots: SlotSet
     #: The node that has taken over from it; None once it knows that.
     heir: int | None = None
@@ -72,7 +72,7 @@ class Chronicle:
 
     def _add(self, member: NewNode) -> _Node:
         number = len(self._nodes) + 1
-        node = _Node(number, member.node_id, member.address, member.copy_of, member.slots)
+        node = _Node(number, member.node_id, member.address, member.replica_of, member.slots)
         self._nodes[number] = node
         self._numbers[member.node_id] = number
         return node
@@ -91,7 +91,7 @@ class Chronicle:
                     "n": node.number,
                     "id": node.node_id,
                     "addr": node.address,
-                    "of": node.copy_of or node.heir,
+                    "of": node.replica_of or node.heir,
                     "fault": node.fault,
                     "copying": node.is_copying,
                     "failed": node.is_failed,
@@ -116,14 +116,14 @@ class Chronicle:
 
     def primary_of(self, number: int) -> int | None:
         """The primary of a replica."""
-        return self._nodes[number].copy_of
+        return self._nodes[number].replica_of
 
     def copies_of(self, number: int) -> list[int]:
         """The nodes that could take over from this one."""
         return [
             node.number
             for node in self._nodes.values()
-            if node.copy_of == number and node.answers and not node.is_copying
+            if node.replica_of == number and node.answers and not node.is_copying
         ]
 
     def is_replaced(self, number: int) -> bool:
@@ -191,7 +191,7 @@ class Chronicle:
 
     def ordered(self, t: float, number: int) -> list[Event]:
         """A failover was requested."""
-        return [_event(t, "ordered", n=number, place=self._nodes[number].copy_of)]
+        return [_event(t, "ordered", n=number, place=self._nodes[number].replica_of)]
 
     def scripted(self, t: float, key: str, reply: str, times: int) -> list[Event]:
         """A reply was scripted."""
@@ -286,9 +286,9 @@ class Chronicle:
         return [_event(t, "stepped", n=node.number)] if has_changed and has_served else []
 
     def _asked(self, t: float, node: _Node, fields: Fields) -> list[Event]:
-        if node.copy_of is None:
+        if node.replica_of is None:
             return []
-        more = {"place": node.copy_of, "epoch": fields["epoch"], "needed": self._needed()}
+        more = {"place": node.replica_of, "epoch": fields["epoch"], "needed": self._needed()}
         return [_event(t, "asks", n=node.number, **more)]
 
     def _voted(self, t: float, node: _Node, fields: Fields) -> list[Event]:
@@ -310,10 +310,10 @@ class Chronicle:
 
     def _promoted(self, t: float, node: _Node, fields: Fields) -> list[Event]:
         """A replica becomes a primary and takes over all slots of its old primary."""
-        if node.copy_of is None:
+        if node.replica_of is None:
             return []
-        former = self._nodes.get(node.copy_of)
-        node.copy_of, node.is_copying = None, False
+        former = self._nodes.get(node.replica_of)
+        node.replica_of, node.is_copying = None, False
         if former is None or fields["reason"] not in _SUCCESSIONS:
             return [_event(t, "role", n=node.number, of=None, why=fields["reason"])]
         epoch = self._won_epochs.pop(node.number, former.epoch + 1)
@@ -334,10 +334,10 @@ class Chronicle:
 
     def _demoted(self, t: float, node: _Node, fields: Fields) -> list[Event]:
         primary = self._subject(fields, "primary")
-        if primary is None or primary.number == node.copy_of:
+        if primary is None or primary.number == node.replica_of:
             return []
-        was_primary = node.copy_of is None
-        node.copy_of, node.is_copying, node.heir = primary.number, True, None
+        was_primary = node.replica_of is None
+        node.replica_of, node.is_copying, node.heir = primary.number, True, None
         why = "replaced" if was_primary else "sibling"
         if fields["reason"] == "COMMAND":
             why = "ordered"
@@ -350,7 +350,7 @@ class Chronicle:
         if node is None or epoch < node.epoch:
             return []
         events = []
-        if node.copy_of is not None:
+        if node.replica_of is not None:
             # The new primary has not reported its election yet, or doesn't report events.
             self._won_epochs[node.number] = epoch
             events = self._promoted(t, node, {"reason": "ELECTED"})

@@ -34,7 +34,7 @@ def _slots(event: Event) -> str:
 
 def _role(event: Event) -> str:
     if event["of"] is None:
-        return f"node {event['n']} is a master now"
+        return f"node {event['n']} is a primary now"
     return f"node {event['n']} follows node {event['of']} now"
 
 
@@ -57,7 +57,7 @@ _SENTENCES: Final[Mapping[str, Callable[[Event], str]]] = {
     "trouble": _template("{text}"),
     "ready": _template("node {n} has all the data again"),
     "suspected": _template("node {by} suspects node {n} ({count} of {needed} needed agree)"),
-    "stuck": _template("node {n} cannot be replaced: only {voters} of {of} masters can vote"),
+    "stuck": _template("node {n} cannot be replaced: only {voters} of {of} primaries can vote"),
     "failed": _template("a majority agrees that node {n} has failed"),
     "orphaned": _template("node {n} has no replica that could take over: {slots} slots are lost"),
     "cleared": _template("no node suspects node {n} any more"),

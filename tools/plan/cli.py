@@ -41,7 +41,7 @@ def make_parser() -> argparse.ArgumentParser:
     add("--expiring", type=_type(read_share), default=1.0, metavar="SHARE", help="default: 100%%")
     add("--reads", type=_type(read_count), default=0, metavar="N", help="per second")
     add("--writes", type=_type(read_count), default=0, metavar="N", help="per second")
-    add("--copies", type=int, default=1, metavar="N", help="replicas of each primary; default: 1")
+    add("--replicas", type=int, default=1, metavar="N", help="replicas of each primary; default: 1")
     add("--memory", type=_type(read_bytes), default="64GB", metavar="SIZE", help="of a machine")
     add(
         "--use", type=_type(read_share), default="90%", metavar="SHARE",
@@ -74,7 +74,7 @@ def main(arguments: Sequence[str]) -> int:
     )
     machine = NodeMachine(options.memory, options.use, options.network)
     try:
-        plan = make_plan(workload, machine, options.copies, costs)
+        plan = make_plan(workload, machine, options.replicas, costs)
     except ValueError as failure:
         print(f"clustrio plan: {failure}", file=sys.stderr)
         return 1

@@ -4,6 +4,6 @@
 
     from clustrio.tools.pytest_cluster import factories
 
-    big_proc = factories.redis_cluster_proc(masters=6, replicas=0)
+    big_proc = factories.redis_cluster_proc(primaries=6, replicas=0)
     big = factories.redis_cluster("big_proc")
 """

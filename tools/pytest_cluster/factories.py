@@ -49,7 +49,7 @@ def _restore(request: pytest.FixtureRequest, cluster: ClusterLike) -> None:
 
 
 def redis_cluster_proc(
-    masters: int | None = None,
+    primaries: int | None = None,
     replicas: int | None = None,
     *,
     mode: str | None = None,
@@ -61,7 +61,9 @@ def redis_cluster_proc(
     seed: int | None = None,
 ) -> Callable[..., Iterator["LocalCluster"]]:
     """A session fixture: a running `LocalCluster`."""
-    wanted = Wanted(masters, replicas, mode, executable, mix, port, node_timeout_ms, options, seed)
+    wanted = Wanted(
+        primaries, replicas, mode, executable, mix, port, node_timeout_ms, options, seed
+    )
 
     @pytest.fixture(scope="session")
     def cluster_fixture(request: pytest.FixtureRequest) -> Iterator["LocalCluster"]:

@@ -15,8 +15,8 @@ if TYPE_CHECKING:
 _PREFIX: Final = "redis_cluster_"
 #: Name, default and help text.
 SETTINGS: Final = (
-    ("masters", "3", "number of masters"),
-    ("replicas", "1", "number of replicas of each master"),
+    ("primaries", "3", "number of primaries"),
+    ("replicas", "1", "number of replicas of each primary"),
     ("mode", "", "run nodes as threads of the test process (default) or as processes"),
     ("exec", "", "run this server instead of Clustrio, such as redis-server"),
     ("mix", "no", "yes: use that server for every other node only"),
@@ -48,7 +48,7 @@ def add_settings(parser: pytest.Parser) -> None:
 class Wanted:
     """The arguments of a factory; None means that the setting applies."""
 
-    masters: int | None = None
+    primaries: int | None = None
     replicas: int | None = None
     mode: str | None = None
     executable: str | None = None
@@ -94,7 +94,7 @@ def new_cluster(config: pytest.Config, wanted: Wanted) -> "LocalCluster":
     if port is None and setting(config, "port"):
         port = number(config, "port")
     return LocalCluster(
-        choose(wanted.masters, "masters"),
+        choose(wanted.primaries, "primaries"),
         choose(wanted.replicas, "replicas"),
         mode=wanted.mode or setting(config, "mode") or None,
         server=wanted.executable or setting(config, "exec") or None,

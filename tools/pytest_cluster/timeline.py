@@ -112,14 +112,14 @@ class Timeline:
     def _decisions(self) -> Iterator[tuple[float, str]]:
         """The decisions of the nodes, without repetitions."""
         cluster = self.cluster
-        ranges = slot_ranges(cluster.masters)
+        ranges = slot_ranges(cluster.primaries)
         members = [
             NewNode(
                 node.node_id,
                 node.address,
-                None if node.index < cluster.masters else node.index % cluster.masters + 1,
+                None if node.index < cluster.primaries else node.index % cluster.primaries + 1,
                 SlotSet.of_ranges([(ranges[node.index][0], ranges[node.index][-1])])
-                if node.index < cluster.masters
+                if node.index < cluster.primaries
                 else SlotSet(),
             )
             for node in cluster.nodes

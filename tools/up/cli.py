@@ -43,8 +43,8 @@ def make_parser() -> argparse.ArgumentParser:
         "in the background until 'clustrio down'.",
     )
     add = parser.add_argument
-    add("--masters", type=int, metavar="N", help="default: 3")
-    add("--replicas", type=int, metavar="N", help="for each master; default: 1")
+    add("--primaries", type=int, metavar="N", help="default: 3")
+    add("--replicas", type=int, metavar="N", help="for each primary; default: 1")
     add(
         "--port",
         default="auto",
@@ -101,7 +101,7 @@ def _start(options: argparse.Namespace) -> LocalCluster:
     with Progress(is_shown=not options.json) as progress:
         while True:
             cluster = LocalCluster(
-                options.masters,
+                options.primaries,
                 options.replicas,
                 mode=PROCESSES,
                 server=options.server,
@@ -138,7 +138,7 @@ def main(arguments: Sequence[str]) -> int:
     options = parser.parse_args(arguments)
     _check(options, parser)
     replicas = 1 if options.replicas is None else options.replicas
-    count = (options.masters or 3) * (1 + replicas)
+    count = (options.primaries or 3) * (1 + replicas)
     if options.node_timeout is None:
         options.node_timeout = node_timeout_for(count)
     for line in advice(count, options.node_timeout):
@@ -198,7 +198,7 @@ def _attend(options: argparse.Namespace, be_ready: Callable[[], None]) -> int:
 
 def _state_of(cluster: LocalCluster, name: str, owner_pid: int) -> RunningCluster:
     ports = [node.port for node in cluster.nodes]
-    return RunningCluster(name, owner_pid, str(cluster.folder.path), ports, cluster.masters)
+    return RunningCluster(name, owner_pid, str(cluster.folder.path), ports, cluster.primaries)
 
 
 def _announce(

@@ -1,8 +1,8 @@
 """`clustrio reload`: have the nodes of a local cluster run the changed file of an extension.
 
 The file is tried first, so that a mistake stops nothing. Then the nodes are restarted, one after
-the other. A copy takes over before its primary ends, so no data is lost. A primary without a copy
-saves its data first.
+the other. A replica takes over before its primary ends, so no data is lost. A primary without a
+replica saves its data first.
 
 Exit codes: 0 all nodes run it, 1 the file has a mistake or a node did not save or start, 2 wrong
 usage.
@@ -59,7 +59,7 @@ def main(arguments: Sequence[str]) -> int:
 
 
 def _restart_all(cluster: RemoteCluster) -> int:
-    """Restart the copies, then the primaries; returns the number of nodes."""
+    """Restart the replicas, then the primaries; returns the number of nodes."""
     ports = [int(address.rpartition(":")[2]) for address in cluster.addresses]
     lines = _settled(ports)
     places = sorted(range(len(ports)), key=lambda place: not lines[place].is_replica)
@@ -113,19 +113,19 @@ def _save(node: Caller, number: int) -> int:
 
 
 def _relieve(cluster: RemoteCluster, ports: Sequence[int], place: int) -> None:
-    """Wait until the cluster can do without a node. If it has a copy, that takes over."""
+    """Wait until the cluster can do without a node. If it has a replica, that takes over."""
     orders_at_s = 0.0
 
     def missing() -> str:
         nonlocal orders_at_s
         lines = _settled(ports)
-        copies = [n for n, line in enumerate(lines, 1) if line.primary_id == lines[place].node_id]
-        if copies and time.monotonic() >= orders_at_s:
+        replicas = [n for n, line in enumerate(lines, 1) if line.primary_id == lines[place].node_id]
+        if replicas and time.monotonic() >= orders_at_s:
             orders_at_s = time.monotonic() + _FAILOVER_S
-            cluster.failover(copies[0])
-        return f"node {copies[0]} is still a copy" if copies else ""
+            cluster.failover(replicas[0])
+        return f"node {replicas[0]} is still a replica" if replicas else ""
 
-    wait_until(f"a copy takes over from node {place + 1}", missing, timeout_s=_PATIENCE_S)
+    wait_until(f"a replica takes over from node {place + 1}", missing, timeout_s=_PATIENCE_S)
 
 
 def _settled(ports: Sequence[int]) -> list[Line]:

@@ -70,7 +70,7 @@ def ask(port: int) -> tuple[NodeStatus, SeenNode]:
     assert isinstance(nodes, bytes)
     assert isinstance(replication, bytes)
     own = next(line for line in nodes.decode().splitlines() if "myself" in line).split()
-    role = "replica" if "slave" in own[2] else "master"
+    role = "replica" if "slave" in own[2] else "primary"
     state = "ok" if b"cluster_state:ok" in info else "fail"
     primary_id = own[3] if role == "replica" else None
     seen = SeenNode(

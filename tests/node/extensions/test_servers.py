@@ -88,7 +88,7 @@ def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LocalCluster]:
 
 
 def test_an_endless_loop_costs_its_client_an_error(cluster: LocalCluster) -> None:
-    owner = cluster.master_of("pile")
+    owner = cluster.primary_of("pile")
     (replica,) = cluster.replicas_of(owner)
     assert owner.call("PILE.ADD", "pile", 1) == 1
     with pytest.raises(CallError, match="stopped after 'extension-time-limit'"):
@@ -103,9 +103,9 @@ def test_an_endless_loop_costs_its_client_an_error(cluster: LocalCluster) -> Non
 
 
 def test_calls_stay_in_the_slot_of_the_first_key(cluster: LocalCluster) -> None:
-    owner = cluster.master_of("{a}")
+    owner = cluster.primary_of("{a}")
     (replica,) = cluster.replicas_of(owner)
-    near = next(key for key in map(str, range(99)) if cluster.master_of(key) is owner)
+    near = next(key for key in map(str, range(99)) if cluster.primary_of(key) is owner)
     assert owner.call("COPY.TEXT", "{a}1", "{a}2") == b"OK"
     with pytest.raises(CallError, match="do not hash to the same slot"):
         owner.call("COPY.TEXT", "{a}1", near)
@@ -130,20 +130,20 @@ def test_all_shards_are_asked(cluster: LocalCluster) -> None:
     client = cluster.client()
     for number in range(20):
         client.set(f"key:{number}", 1)
-    masters = [node for node in cluster.nodes if node.role == "master"]
-    expected = sum(node.integer("DBSIZE") for node in masters)
-    assert [node.call("ALL.KEYS") for node in masters] == [expected] * 2
+    primaries = [node for node in cluster.nodes if node.role == "primary"]
+    expected = sum(node.integer("DBSIZE") for node in primaries)
+    assert [node.call("ALL.KEYS") for node in primaries] == [expected] * 2
     with pytest.raises(CallError, match=r"unknown command 'NOPE'.*\(from 127"):
-        masters[0].call("ALL.FAIL")
+        primaries[0].call("ALL.FAIL")
 
 
 def test_time_series_of_all_shards_are_found(cluster: LocalCluster) -> None:
-    masters = [node for node in cluster.nodes if node.role == "master"]
+    primaries = [node for node in cluster.nodes if node.role == "primary"]
     for number in range(8):
-        owner = cluster.master_of(f"heat:{number}")
+        owner = cluster.primary_of(f"heat:{number}")
         owner.call("TS.ADD", f"heat:{number}", 5, number, "LABELS", "kind", "heat")
     keys = [b"heat:%d" % number for number in range(8)]
-    for node in masters:
+    for node in primaries:
         assert node.call("TS.QUERYINDEX", "kind=heat") == keys
         found = node.call("TS.MRANGE", "-", "+", "FILTER", "kind=heat")
         assert found == [[key, [], [[5, key[-1:]]]] for key in keys]

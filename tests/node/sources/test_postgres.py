@@ -193,7 +193,7 @@ def test_confirmed_changes_survive_the_death_of_their_node_in_their_order(
             wait_for(lambda: min(confirmed.values()) > 30)
             owner.kill()
             heir.call("CLUSTER", "FAILOVER", "TAKEOVER")
-            wait_for(lambda: heir.role == "master")
+            wait_for(lambda: heir.role == "primary")
             ports.append(heir.port)
             for writer in writers:
                 writer.result()

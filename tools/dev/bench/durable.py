@@ -51,7 +51,7 @@ class Primary:
 def _shard(*, is_durable: bool = False, server: str | None = None) -> Iterator[LocalCluster]:
     options = {"appendonly": "yes", **({"cluster-durable": "yes"} if is_durable else {})}
     with LocalCluster(
-        masters=1,
+        primaries=1,
         replicas=2,
         mode="processes",
         server=server,

@@ -20,7 +20,7 @@ from typing import Final
 import pytest
 
 from .left_out import LeftOut, read_left_out
-from .serving import MASTERS, PATIENCE_S, serving
+from .serving import PATIENCE_S, PRIMARIES, serving
 
 _LEFT_OUT: Final = Path(__file__).with_name("left_out_redis_py.toml")
 #: The files whose tests talk to a single server.
@@ -44,7 +44,7 @@ _MARKS: Final = "not onlycluster and not ssl and not replica and not fixed_clien
 _OPTIONS: Final = (
     *("-q", "-rfE", "--tb=short", "--show-capture=no", "-m", _MARKS),
     *("-p", "no:clustrio", "-p", "no:pytest_redis", "-p", "no:trio", "-p", "no:cacheprovider"),
-    *("-o", f"timeout={5 * PATIENCE_S}", "--redis-cluster-nodes", str(MASTERS)),
+    *("-o", f"timeout={5 * PATIENCE_S}", "--redis-cluster-nodes", str(PRIMARIES)),
 )
 
 

@@ -7,7 +7,7 @@ from typing import Final
 from ...local.cluster import PROCESSES, LocalCluster
 from ...local.server_process import CLUSTRIO, ServerProcess
 
-MASTERS: Final = 3
+PRIMARIES: Final = 3
 #: A busy machine may take long to answer.
 PATIENCE_S: Final = 60
 
@@ -22,7 +22,7 @@ def serving(*, is_cluster: bool) -> Iterator[int]:
     options = {"cluster-forward": "yes", "maxclients": "10000"}
     # A relay needs two descriptors for each connection of all nodes, and some tests open thousands.
     with LocalCluster(
-        MASTERS,
+        PRIMARIES,
         0,
         mode=PROCESSES,
         relayed=False,

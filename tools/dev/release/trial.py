@@ -15,14 +15,14 @@ USE = """
 from clustrio import LocalCluster
 
 with LocalCluster(mode="processes") as cluster:
-    owner = cluster.master_of("greeting")
+    owner = cluster.primary_of("greeting")
     core = owner.info("server")["clustrio_core"]
     assert core == "compiled", f"the core is {core}"
     owner.call("SET", "greeting", "hello")
     assert owner.call("WAIT", 1, 30_000) == 1
     cluster.kill(owner)
     cluster.wait_for_failover(owner, timeout_s=120)
-    assert cluster.master_of("greeting").call("GET", "greeting") == b"hello"
+    assert cluster.primary_of("greeting").call("GET", "greeting") == b"hello"
 """
 
 

@@ -35,23 +35,23 @@ class LiveRoles:
 
     def __init__(self, cluster: LocalCluster) -> None:
         self._cluster = cluster
-        self._middles = [slots[len(slots) // 2] for slots in slot_ranges(cluster.masters)]
-        self._last = list(range(cluster.masters))
+        self._middles = [slots[len(slots) // 2] for slots in slot_ranges(cluster.primaries)]
+        self._last = list(range(cluster.primaries))
 
     def primary_of_shard(self, shard: int) -> int:
         """The node that serves the shard, or the last one known to have served it."""
         with contextlib.suppress(*_FAILURES):
-            self._last[shard] = self._cluster.master_of_slot(self._middles[shard]).index
+            self._last[shard] = self._cluster.primary_of_slot(self._middles[shard]).index
         return self._last[shard]
 
     def replicas_of_shard(self, shard: int) -> list[int]:
         """The replicas of the shard, or its other original nodes if it cannot be asked."""
         primary = self.primary_of_shard(shard)
         with contextlib.suppress(*_FAILURES):
-            found = [node.index for node in self._cluster.replicas_of(primary)]
+            found = [node.index for node in self._cluster.replicas_of(primary + 1)]
             if found:
                 return found
-        planned = range(shard, len(self._cluster.nodes), self._cluster.masters)
+        planned = range(shard, len(self._cluster.nodes), self._cluster.primaries)
         return [index for index in planned if index != primary]
 
 
@@ -153,14 +153,20 @@ class FaultRunner:
 
     # --- lives ------------------------------------------------------------------------------
 
+    def _node(self, index: int) -> Node:
+        """Plans and histories have indexes, but the cluster takes nodes or their numbers."""
+        if index == CLIENTS:
+            raise LocalClusterError("this fault needs a node, not the clients")
+        return self._cluster.nodes[index]
+
     def _end_nodes(self, nodes: list[int], end: Callable[[Node], Node]) -> Undo:
         release = self._holds.take("down", nodes)
-        for node in map(self._cluster.node, nodes):
+        for node in map(self._node, nodes):
             if node.is_running:
                 end(node)
 
         def start_again() -> None:
-            for node in map(self._cluster.node, release()):
+            for node in map(self._node, release()):
                 if not node.is_running:
                     self._start(node)
 
@@ -173,21 +179,21 @@ class FaultRunner:
             self._recorder.note(f"{node} does not start: {failure}")
 
     def _pause(self, nodes: list[int]) -> Undo:
-        running = [index for index in nodes if self._cluster.node(index).is_running]
+        running = [index for index in nodes if self._node(index).is_running]
         release = self._holds.take("paused", running)
         for index in running:
-            self._cluster.pause(index)
+            self._cluster.pause(self._node(index))
 
         def resume() -> None:
             for index in release():
-                self._cluster.resume(index)
+                self._cluster.resume(self._node(index))
 
         return resume
 
     # --- links ------------------------------------------------------------------------------
 
     def _sides(self, nodes: Iterable[int]) -> list[Node | int | str]:
-        return [CLIENTS_SIDE if node == CLIENTS else node for node in nodes]
+        return [CLIENTS_SIDE if node == CLIENTS else self._node(node) for node in nodes]
 
     def _isolate(self, nodes: list[int], *, with_clients: bool) -> Undo:
         every_node = [*range(len(self._cluster.nodes)), *([CLIENTS] if with_clients else [])]
@@ -210,9 +216,9 @@ class FaultRunner:
         return self._cut([([one], [other]) for one, other in cuts])
 
     def _slow(self, nodes: list[int], settings: dict[str, float | str | bool]) -> Undo:
-        pairs = self._cluster.pairs(nodes, [*self._cluster.nodes, CLIENTS_SIDE])
+        pairs = self._cluster.pairs(self._sides(nodes), [*self._cluster.nodes, CLIENTS_SIDE])
         release = self._holds.take("slow", pairs)
-        for node in nodes:
+        for node in map(self._node, nodes):
             self._cluster.slow(
                 node,
                 float(settings["latency_ms"]),
@@ -226,11 +232,11 @@ class FaultRunner:
     def _fill(self, nodes: list[int]) -> Undo:
         release = self._holds.take("full", nodes)
         for node in nodes:
-            self._cluster.fill_disk(node)
+            self._cluster.fill_disk(self._node(node))
 
         def free() -> None:
             for node in release():
-                self._cluster.free_disk(node)
+                self._cluster.free_disk(self._node(node))
 
         return free
 
@@ -271,7 +277,7 @@ class FaultRunner:
     def _migrate(
         self, nodes: list[int], others: list[int], settings: dict[str, float | str | bool]
     ) -> Undo:
-        source, target = self._cluster.node(nodes[0]), self._cluster.node(others[0])
+        source, target = self._node(nodes[0]), self._node(others[0])
         used = dict.fromkeys(reversed(self._hot_slots()))
         chosen: list[int] = []
 
@@ -291,7 +297,7 @@ class FaultRunner:
         return self._beside("migrate", nodes, move, others, chosen)
 
     def _failover(self, nodes: list[int], option: str) -> Undo:
-        replica = nodes[0]
+        replica = self._node(nodes[0])
         return self._beside(
             "failover",
             nodes,
@@ -323,7 +329,7 @@ class FaultRunner:
         finished = 0
         for slot, target in self._open_slots():
             try:
-                if self._cluster.master_of_slot(slot) is target:
+                if self._cluster.primary_of_slot(slot) is target:
                     self._settle(slot, target)
                 else:
                     self._cluster.migrate(slot, target)

@@ -39,8 +39,8 @@ def _slow(chance: random.Random) -> FaultPlan:
     return FaultPlan("slow", 0.0, targets=("some-primary",), settings=settings)
 
 
-def _migrate(chance: random.Random, masters: int) -> FaultPlan:
-    source, target = chance.sample(range(masters), 2) if masters > 1 else (0, 0)
+def _migrate(chance: random.Random, primaries: int) -> FaultPlan:
+    source, target = chance.sample(range(primaries), 2) if primaries > 1 else (0, 0)
     return FaultPlan(
         "migrate",
         0.0,
@@ -55,7 +55,7 @@ def _failover(chance: random.Random) -> FaultPlan:
     return FaultPlan("failover", 0.0, targets=("some-replica",), settings={"option": option})
 
 
-def draw_faults(draw: DrawPlan, seed: int, duration_s: float, masters: int) -> list[FaultPlan]:
+def draw_faults(draw: DrawPlan, seed: int, duration_s: float, primaries: int) -> list[FaultPlan]:
     """Choose faults at random."""
     chance = random.Random(f"faults {seed}")
     makers: Mapping[str, Callable[[random.Random], FaultPlan]] = {
@@ -63,7 +63,7 @@ def draw_faults(draw: DrawPlan, seed: int, duration_s: float, masters: int) -> l
         "pause": _life("pause"),
         "partition": _partition,
         "slow": _slow,
-        "migrate": lambda chance: _migrate(chance, masters),
+        "migrate": lambda chance: _migrate(chance, primaries),
         "failover": _failover,
     }
     faults = []
@@ -82,7 +82,7 @@ def with_drawn_faults(plan: Plan) -> Plan:
     """The plan with its random faults written out."""
     if plan.draw is None:
         return plan
-    drawn = draw_faults(plan.draw, plan.seed, plan.duration_s, plan.masters)
+    drawn = draw_faults(plan.draw, plan.seed, plan.duration_s, plan.primaries)
     faults = tuple(sorted((*plan.faults, *drawn), key=lambda fault: fault.at_s))
     return evolve(plan, faults=faults, draw=None)
 
@@ -95,7 +95,7 @@ def plan_from_seed(seed: int, duration_s: float = 30.0) -> Plan:
         name=f"seed-{seed}",
         about=f"drawn from seed {seed}: {', '.join(kinds)}",
         duration_s=duration_s,
-        masters=chance.choice((3, 3, 3, 4)),
+        primaries=chance.choice((3, 3, 3, 4)),
         node_timeout_ms=chance.choice((800, 1000, 2000)),
         seed=seed,
         # Nodes that are all killed at once need their data on disk.

@@ -86,7 +86,7 @@ class ViewSpan:
     node: int
     start_ms: float
     end_ms: float
-    #: `master`, `slave`, or empty while it didn't answer.
+    #: `primary`, `replica`, or empty while it didn't answer.
     role: str
     is_ok: bool = False
     epoch: int = 0

@@ -36,10 +36,10 @@ _FINAL_TRIES: Final = 20
 _BATCH: Final = 50
 
 
-def probe_keys(masters: int) -> list[str]:
+def probe_keys(primaries: int) -> list[str]:
     """A key for each shard, given the original distribution of slots."""
     keys = []
-    for slots in slot_ranges(masters):
+    for slots in slot_ranges(primaries):
         number = 0
         while key_slot(f"probe:{number}".encode()) not in slots or f"probe:{number}" in keys:
             number += 1
@@ -128,7 +128,7 @@ class Load:
                 nursery.start_soon(NodeObserver(index, address, self._recorder, index_of).run)
             nursery.start_soon(self._watch_stalls)
             async with trio.open_nursery() as clients:
-                for key in probe_keys(self._plan.masters):
+                for key in probe_keys(self._plan.primaries):
                     clients.start_soon(self._probe, key)
                 for workload in self.workloads:
                     for number in range(workload.plan.clients):
@@ -238,7 +238,7 @@ async def read_finals(
 ) -> list[FinalRead]:
     """Read all keys that were ever used, from their primaries and replicas."""
     wanted = [(workload.plan.kind, key) for workload in workloads for key in workload.key_names]
-    wanted += [(PROBE, key) for key in probe_keys(plan.masters)]
+    wanted += [(PROBE, key) for key in probe_keys(plan.primaries)]
     values: dict[str, Value] = {}
     copies: dict[str, dict[str, Value]] = {}
     queue = list(wanted)

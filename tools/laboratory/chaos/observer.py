@@ -33,7 +33,7 @@ def view_from(
         node=node,
         start_ms=now_ms,
         end_ms=now_ms,
-        role="slave" if own.is_replica else "master",
+        role="replica" if own.is_replica else "primary",
         is_ok=fields_of(info).get("cluster_state") == "ok",
         epoch=own.config_epoch,
         slots=tuple(own.slots.ranges()),

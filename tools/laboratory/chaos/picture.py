@@ -68,7 +68,7 @@ def state_of(view: ViewSpan, faults: Iterable[FaultSpan]) -> str:
                 if fault.kind == "pause":
                     return "paused"
         return "silent"
-    if view.role == "slave":
+    if view.role == "replica":
         return "replica"
     if not view.slots:
         return "empty"

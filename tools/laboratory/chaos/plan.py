@@ -133,7 +133,7 @@ class Plan:
     name: str
     about: str = ""
     duration_s: float = 10.0
-    masters: int = 3
+    primaries: int = 3
     replicas: int = 1
     node_timeout_ms: int = 1000
     seed: int = 0
@@ -359,7 +359,7 @@ def plan_from(value: object) -> Plan:
         name=table.need("name", _text),
         about=table.take("about", _text, plain.about),
         duration_s=duration_s,
-        masters=table.take("masters", _whole(1, 1000), plain.masters),
+        primaries=table.take("primaries", _whole(1, 1000), plain.primaries),
         replicas=table.take("replicas", _whole(0, 10), plain.replicas),
         node_timeout_ms=table.take("node_timeout_ms", _whole(100, 600_000), plain.node_timeout_ms),
         seed=table.take("seed", _whole(0, 2**32 - 1), plain.seed),
@@ -379,11 +379,11 @@ def plan_from(value: object) -> Plan:
 
 
 def _check_targets(plan: Plan) -> None:
-    count = plan.masters * (1 + plan.replicas)
+    count = plan.primaries * (1 + plan.replicas)
     for number, fault in enumerate(plan.faults):
         for word in (*fault.targets, *fault.towards):
             kind, _, index = word.partition(":")
-            limit = count if kind == "node" else plan.masters
+            limit = count if kind == "node" else plan.primaries
             if index and not 1 <= int(index) <= limit:
                 raise BadPlanError(
                     f"plan.fault[{number}]: there is no {word}, only {limit} of them"

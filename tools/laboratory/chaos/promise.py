@@ -79,7 +79,7 @@ def plan_of(fault: str) -> Plan:
         name=fault,
         about=words,
         duration_s=_DURATION_S,
-        masters=1,
+        primaries=1,
         replicas=2,
         options=OPTIONS,
         workloads=_WORKLOADS,

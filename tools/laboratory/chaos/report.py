@@ -27,8 +27,8 @@ def few_words(nodes: Sequence[int], node_count: int) -> str:
 
 
 def shape_words(plan: Plan) -> str:
-    primaries = "1 primary" if plan.masters == 1 else f"{plan.masters} primaries"
-    each = "" if plan.masters == 1 else " each"
+    primaries = "1 primary" if plan.primaries == 1 else f"{plan.primaries} primaries"
+    each = "" if plan.primaries == 1 else " each"
     if plan.replicas == 0:
         return f"{primaries} without replicas"
     return f"{primaries} with {plan.replicas} replica{'s'[: plan.replicas > 1]}{each}"

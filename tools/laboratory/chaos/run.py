@@ -57,7 +57,7 @@ def run_plan(
     """
     plan = with_drawn_faults(plan)
     cluster = LocalCluster(
-        plan.masters,
+        plan.primaries,
         plan.replicas,
         mode=mode,
         server=server,
@@ -87,7 +87,7 @@ def run_plan(
 def _keep_logs(cluster: LocalCluster, folder: Path) -> None:
     folder.mkdir(parents=True, exist_ok=True)
     for node in cluster.nodes:
-        (folder / f"node-{node.index}.log").write_text(node.log(), encoding="utf-8")
+        (folder / f"node-{node.number}.log").write_text(node.log(), encoding="utf-8")
 
 
 def _direct_address(node: Node) -> Address:

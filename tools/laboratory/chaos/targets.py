@@ -42,8 +42,8 @@ def _nodes_of(
 ) -> list[int]:
     kind, _, text = word.partition(":")
     number = int(text or 1) - 1
-    shards = range(plan.masters)
-    every_node = list(range(plan.masters * (1 + plan.replicas)))
+    shards = range(plan.primaries)
+    every_node = list(range(plan.primaries * (1 + plan.replicas)))
     match kind:
         case "node":
             return [number]
@@ -66,8 +66,8 @@ def _nodes_of(
         case "some-replica":
             return roles.replicas_of_shard(chance.choice(shards))[:1]
         case "majority" | "minority":
-            half = plan.masters // 2
-            count = half + 1 if kind == "majority" else plan.masters - half - 1
+            half = plan.primaries // 2
+            count = half + 1 if kind == "majority" else plan.primaries - half - 1
             return [roles.primary_of_shard(shard) for shard in chance.sample(shards, count)]
         case _:
             raise BadPlanError(f"unknown target {word!r}")

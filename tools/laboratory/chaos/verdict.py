@@ -112,7 +112,7 @@ def judge(history: History) -> Judgement:
         dirty_reads=reads.dirty,
         split_brain_s=round(union_s((start, end) for start, end, _, _ in brains), 2),
         unavailable_s=round(max(by_slot.values(), default=0.0), 2),
-        unavailable_mean_s=round(sum(by_slot.values()) / max(history.plan.masters, 1), 2),
+        unavailable_mean_s=round(sum(by_slot.values()) / max(history.plan.primaries, 1), 2),
         longest_gap_s=round(max((gap.seconds for gap in gaps), default=0.0), 2),
         failover_s=tuple(round(each.seconds, 2) for each in failovers),
         owner_changes=owner_changes(history),

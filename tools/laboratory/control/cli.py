@@ -36,7 +36,12 @@ def make_parser(verb: str) -> argparse.ArgumentParser:
         add("target", type=int, help="the number of another one")
         add("count", type=int, help="how many slots")
     if verb == "add":
-        add("--copy-of", type=int, metavar="NODE", help="make it a copy of that primary instead")
+        add(
+            "--replica-of",
+            type=int,
+            metavar="NODE",
+            help="make it a replica of that primary instead",
+        )
     if verb == "say":
         add("key")
         add("reply", help="TRYAGAIN, CLUSTERDOWN, LOADING, or the whole text of an error")
@@ -73,7 +78,7 @@ def _act(cluster: RemoteCluster, verb: str, options: argparse.Namespace) -> int:
         case "move":
             return cluster.move(options.source, options.target, options.count)
         case "add":
-            return cluster.add_node(options.copy_of)
+            return cluster.add_node(options.replica_of)
         case "say":
             return cluster.say(options.key, options.reply, options.times, options.command)
         case _:

@@ -175,13 +175,13 @@ class Controller:
         node = self._node(number)
         primary = self._chronicle.primary_of(number)
         if primary is None:
-            copies = self._chronicle.copies_of(number)
-            if not copies:
-                next_step = "restart one of its copies, or add a node"
+            replicas = self._chronicle.copies_of(number)
+            if not replicas:
+                next_step = "restart one of its replicas, or add a node"
                 raise RefusalError(
-                    409, f"node {number} has no copy that could take over", next_step
+                    409, f"node {number} has no replica that could take over", next_step
                 )
-            primary, number = number, copies[0]
+            primary, number = number, replicas[0]
             node = self._node(number)
         seq = self._tell(lambda chronicle, now: chronicle.ordered(now, number))
         options = [] if primary not in self._faults else ["FORCE"]
@@ -238,9 +238,9 @@ class Controller:
             self._tell(lambda chronicle, now: chronicle.trouble(now, text))
 
     def _add(self, action: AddNode) -> int:
-        primary = action.copy_of
-        if primary is not None and self._chronicle.primary_of(self._node(primary).index + 1):
-            raise RefusalError(409, f"node {primary} is a copy itself", "name its primary")
+        primary = action.replica_of
+        if primary is not None and self._chronicle.primary_of(self._node(primary).number):
+            raise RefusalError(409, f"node {primary} is a replica itself", "name its primary")
         node = self._cluster.add_node()
         member = NewNode(node.node_id, node.address, None, SlotSet())
         if primary is not None:
@@ -249,7 +249,7 @@ class Controller:
             return seq
         share = SLOT_COUNT // (len(self._chronicle.owners) + 1)
         seq = self._tell(lambda chronicle, now: chronicle.joined(now, member, share))
-        self._administer(["rebalance", node.address, "--use-empty-masters", "--yes"])
+        self._administer(["rebalance", node.address, "--use-empty-primaries", "--yes"])
         return seq
 
     def _say(self, action: Say) -> int:

@@ -85,7 +85,7 @@ class ClusterObserver:
         """Run until cancelled."""
         tasks = [self._hear_reports, self._await_data, self._await_losses, self._take_pulse]
         tasks += [
-            partial(self._question, node.index + 1)
+            partial(self._question, node.number)
             for node in self._cluster.nodes
             if not node.is_clustrio
         ]
@@ -270,7 +270,7 @@ class ClusterObserver:
                     (self._durable.add if is_durable(text) else self._durable.discard)(number)
                 await trio.sleep(max(_COUNTERS_PERIOD_S / len(owners), _COUNTERS_PAUSE_S))
             self._behind = {
-                node.index + 1: behind[node.port]
+                node.number: behind[node.port]
                 for node in self._cluster.nodes
                 if behind.get(node.port, 0) >= _BEHIND_BYTES_MIN
             }

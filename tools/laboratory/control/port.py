@@ -193,7 +193,7 @@ def _members(cluster: LocalCluster) -> list[NewNode]:
     members = []
     for node in cluster.nodes:
         own = node.own_line()
-        copied = None if node.index < cluster.masters else node.index % cluster.masters + 1
+        copied = None if node.index < cluster.primaries else node.index % cluster.primaries + 1
         members.append(NewNode(own.node_id, node.address, copied, own.slots))
     return members
 

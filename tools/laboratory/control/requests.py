@@ -30,7 +30,7 @@ VERBS: Final[Mapping[str, str]] = {
     "slow": "make every answer take longer",
     "heal": "undo whatever was done to it",
     "restart": "end it as a crash does, and start it again",
-    "failover": "have a copy take over from its primary",
+    "failover": "have a replica take over from its primary",
 }
 DEFAULT_SLOW_MS: Final = 200
 _SLOW_MS_MAX: Final = 60_000
@@ -74,7 +74,7 @@ class MoveSlots:
 class AddNode:
     """Start a node: a replica of another one, or a primary that takes its share of the slots."""
 
-    copy_of: int | None
+    replica_of: int | None
 
 
 @frozen
@@ -193,8 +193,8 @@ def _body(request: Request) -> Mapping[str, object]:
 
 def _action(path: str, body: Mapping[str, object]) -> Action:
     if path == "/nodes":
-        _only(body, "copy_of")
-        return AddNode(_number(body, "copy_of") if body.get("copy_of") is not None else None)
+        _only(body, "replica_of")
+        return AddNode(_number(body, "replica_of") if body.get("replica_of") is not None else None)
     if path == "/slots/move":
         _only(body, "from", "to", "count", "ranges")
         source, target = _number(body, "from"), _number(body, "to")

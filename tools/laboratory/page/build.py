@@ -121,7 +121,7 @@ def _opening(loaded_bytes: int) -> str:
 
 def recording(actions: object) -> dict[str, Any]:
     """A run of the usual cluster: what is `wanted` of the simulator, and its `events`."""
-    wanted = {"seed": 7, "size": 6, "copies": 1, "actions": actions}
+    wanted = {"seed": 7, "size": 6, "replicas": 1, "actions": actions}
     return {"wanted": wanted, "events": json.loads(Replay(json.dumps(wanted)).run(_OPENING_MS))}
 
 

@@ -1,4 +1,4 @@
-"""The lesson about lost writes: the primary of a shard is cut off from its copies, and then dies.
+"""The lesson about lost writes: the primary of a shard is cut off from its replicas, and then dies.
 
 A client writes 1, 2, 3 ... all the time, and reads everything back from the node that has taken
 over. A durable shard runs the code of `gossip/durable`, as the servers do. An ordinary one is the
@@ -17,7 +17,7 @@ from ..sim.durable.world import World
 _KEY = 0
 _READER = 1_000_000
 _EVERY_MS = 20
-#: Writes before the connection to the copies breaks, and until the primary dies.
+#: Writes before the connection to the replicas breaks, and until the primary dies.
 _CALM_MS = 130
 _CUT_MS = 130
 _STEP_MS = 50

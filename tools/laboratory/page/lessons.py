@@ -276,7 +276,7 @@ class _Shop:
 LESSONS: Final[Mapping[str, tuple[Callable[[], float], Callable[[], float]]]] = {
     "slots": (_moved_by_remainder, _moved_by_slots),
     "moved": (lambda: _sent_twice(remembers=False), lambda: _sent_twice(remembers=True)),
-    "copies": (lambda: _lost_by_crash(waits=False), lambda: _lost_by_crash(waits=True)),
+    "replicas": (lambda: _lost_by_crash(waits=False), lambda: _lost_by_crash(waits=True)),
     "failover": (lambda: _failover_s(1_000), lambda: _failover_s(5_000)),
     "split": (lambda: _lost_by_split(waits=False), lambda: _lost_by_split(waits=True)),
     "durable": (lambda: Duel(is_durable=False).lost, lambda: Duel(is_durable=True).lost),

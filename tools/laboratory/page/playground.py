@@ -34,12 +34,12 @@ _MOVE_STEP_MS: Final = 90
 _HEARD: Final = {"kill": "no connection", "pause": "no reply"}
 
 
-def options_of(seed: int, size: int, copies: int, timeout_ms: int) -> RunOptions:
+def options_of(seed: int, size: int, replicas: int, timeout_ms: int) -> RunOptions:
     """A cluster in one data centre, without random faults."""
     return evolve(
         draw(seed),
         node_count=size,
-        primary_count=max(1, round(size / (1 + copies))),
+        primary_count=max(1, round(size / (1 + replicas))),
         node_timeout_ms=timeout_ms,
         ping_interval_ms=0,
         replica_validity_factor=10,
@@ -78,10 +78,10 @@ class Playground:
     """A simulated cluster that users can change."""
 
     def __init__(
-        self, seed: int = 7, size: int = 6, copies: int = 1, timeout_ms: int | None = None
+        self, seed: int = 7, size: int = 6, replicas: int = 1, timeout_ms: int | None = None
     ) -> None:
         timeout_ms = timeout_ms or (TIMEOUT_MS if size <= LARGE else LARGE_TIMEOUT_MS)
-        self.world = RecordingNetwork(options_of(seed, size, copies, timeout_ms))
+        self.world = RecordingNetwork(options_of(seed, size, replicas, timeout_ms))
         self._settle()
         #: The story begins when the cluster is stable.
         self._began = self.world.queue.now
@@ -265,10 +265,10 @@ class Playground:
 
     def _fail_over(self, number: int) -> str:
         if self.chronicle.primary_of(number) is None:
-            copies = self.chronicle.copies_of(number)
-            if not copies:
-                return f"node {number} has no copy that could take over"
-            number = copies[0]
+            replicas = self.chronicle.copies_of(number)
+            if not replicas:
+                return f"node {number} has no replica that could take over"
+            number = replicas[0]
         self._add(self.chronicle.ordered(self.now, number))
         primary = self.chronicle.primary_of(number)
         is_forced = primary in self._faults

@@ -31,10 +31,10 @@ class Action:
 
 class Replay:
     def __init__(self, wanted: str) -> None:
-        """`wanted` has `seed`, `size`, `copies` and `actions`, a list of [t, verb, node, more]."""
+        """`wanted` has `seed`, `size`, `replicas` and `actions`, each [t, verb, node, more]."""
         options = json.loads(wanted)
         self._playground = Playground(
-            options["seed"], options["size"], options["copies"], options.get("timeout")
+            options["seed"], options["size"], options["replicas"], options.get("timeout")
         )
         self._is_copied = options["size"] <= _COPIED_SIZE_MAX
         self._actions = sorted((Action(*a) for a in options["actions"]), key=lambda a: a.t)

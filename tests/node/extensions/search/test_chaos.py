@@ -126,7 +126,7 @@ def test_each_index_equals_a_full_scan_afterwards(seed: int) -> None:
     pytest.importorskip("numpy")
     timeout_ms = int(1000 * PATIENCE_S)
     with LocalCluster(2, 1, mode=PROCESSES, relayed=False, node_timeout_ms=timeout_ms) as cluster:
-        shards = [cluster.master_of_slot(slot) for slot in (0, 16383)]
+        shards = [cluster.primary_of_slot(slot) for slot in (0, 16383)]
         replicas = [cluster.replicas_of(each)[0] for each in shards]
         shards[0].call("FT.CREATE", "i", "SCHEMA", *_SCHEMA.split())
         client = cluster.client()

@@ -21,14 +21,14 @@ def test_any_node_finds_the_documents_of_all() -> None:
     # Nodes wait as long for each other's answers.
     timeout_ms = int(1000 * PATIENCE_S)
     with LocalCluster(2, 1, mode=PROCESSES, options=options, node_timeout_ms=timeout_ms) as cluster:
-        masters = [node for node in cluster.nodes if node.role == "master"]
+        primaries = [node for node in cluster.nodes if node.role == "primary"]
         client = cluster.client()
         for number in range(30):
             client.hset(f"key:{number}", mapping={"t": "word", "v": blobs[number]})
-        assert masters[0].call("FT.CREATE", "i", "SCHEMA", "t", "TEXT", *vector.split()) == b"OK"
+        assert primaries[0].call("FT.CREATE", "i", "SCHEMA", "t", "TEXT", *vector.split()) == b"OK"
         for number in range(30, 60):
             client.hset(f"key:{number}", mapping={"t": "word", "v": blobs[number]})
-        for node in masters:
+        for node in primaries:
             assert node.call("DEBUG", "RELOAD") == b"OK"
         query = ("*=>[KNN 2 @v $q]", "PARAMS", 2, "q", blobs[42], "LIMIT", 0, 1, "NOCONTENT")
         for node in cluster.nodes:
@@ -39,7 +39,7 @@ def test_any_node_finds_the_documents_of_all() -> None:
             reply = node.call("FT.SEARCH", "i", "*=>[KNN 60 @v $q]", *query[1:5], "NOCONTENT")
             assert isinstance(reply, list)
             assert reply[1:4] == [b"key:42", b"key:41", b"key:43"]
-        assert masters[1].call("FT.DROPINDEX", "i", "DD") == b"OK"
+        assert primaries[1].call("FT.DROPINDEX", "i", "DD") == b"OK"
         wait_for(lambda: [node.call("DBSIZE") for node in cluster.nodes] == [0] * 4)
 
 
@@ -64,7 +64,7 @@ def test_the_right_to_a_command_is_enough_in_a_cluster() -> None:
 def test_a_search_without_a_shard_is_an_error_or_has_a_warning() -> None:
     timeout_ms = int(1000 * PATIENCE_S)
     with LocalCluster(2, 0, mode=PROCESSES, relayed=False, node_timeout_ms=timeout_ms) as cluster:
-        living = cluster.master_of("key")
+        living = cluster.primary_of("key")
         (dead,) = (node for node in cluster.nodes if node is not living)
         living.call("FT.CREATE", "i", "SCHEMA", "t", "TEXT")
         living.call("HSET", "key", "t", "word")

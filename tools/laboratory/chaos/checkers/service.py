@@ -127,7 +127,7 @@ def _share_slots(one: ViewSpan, other: ViewSpan) -> bool:
 
 def split_brains(history: History) -> list[tuple[float, float, int, int]]:
     """Periods in which two nodes served the same slot: start, end and nodes."""
-    serving = [view for view in history.views if view.role == "master" and view.is_ok]
+    serving = [view for view in history.views if view.role == "primary" and view.is_ok]
     found = []
     for one, other in combinations(serving, 2):
         start_ms = max(one.start_ms, other.start_ms)
@@ -151,7 +151,7 @@ def late_minority_writes(history: History) -> list[Finding]:
     findings = []
     writes = [o for o in history.operations if o.outcome == OK and o.action == WRITE]
     for fault in history.faults:
-        if fault.kind != "isolate" or history.plan.masters < 3:
+        if fault.kind != "isolate" or history.plan.primaries < 3:
             continue
         limit_ms = fault.start_ms + alone_limit_ms(history.timeout_ms)
         late = [

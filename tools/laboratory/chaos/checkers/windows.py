@@ -153,7 +153,7 @@ class Windows:
         return any(
             view.node != operation.node
             and (window.successors is None or view.node in window.successors)
-            and view.role == "master"
+            and view.role == "primary"
             and view.end_ms > window.start_ms
             and any(first <= slot <= last for first, last in view.slots)
             for view in self.history.views

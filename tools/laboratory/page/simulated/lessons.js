@@ -7,7 +7,7 @@ import { num } from './words.js';
 import { drawShard, readStory } from './writes.js';
 
 const kill = [[500, 'kill', 1, {}]];
-const cluster = (actions, more) => ({ seed: 7, size: 6, copies: 1, actions, ...more });
+const cluster = (actions, more) => ({ seed: 7, size: 6, replicas: 1, actions, ...more });
 const percent = n => `${Math.round(n)}\u00a0%`;
 const seconds = n => `${n.toFixed(2)}\u00a0s`;
 
@@ -41,14 +41,14 @@ const LESSONS = [
     ],
   },
   {
-    name: 'copies',
-    title: 'Copies lag behind',
+    name: 'replicas',
+    title: 'Replicas lag behind',
     question: 'SET returned OK, then the primary died. Is the value safe?',
     unit: 'acknowledged writes are lost',
     format: num,
     buttons: [
-      ['Kill it at once', 'The primary replies first and copies afterwards. Here, a client wrote 40 times a second, and the copy was a moment behind.', cluster(kill)],
-      ['Count on WAIT 1 only', 'WAIT 1 returns when a copy has the write. What it has promised survives. It costs a round trip.', cluster(kill)],
+      ['Kill it at once', 'The primary replies first and replicates afterwards. Here, a client wrote 40 times a second, and the replica was a moment behind.', cluster(kill)],
+      ['Count on WAIT 1 only', 'WAIT 1 returns when a replica has the write. What it has promised survives. It costs a round trip.', cluster(kill)],
     ],
   },
   {
@@ -70,20 +70,20 @@ const LESSONS = [
     format: num,
     buttons: [
       ['Keep writing to it', 'It takes a while to notice that it is alone. Meanwhile, the majority replaces it, and only one version of the data survives.', cluster([[500, 'cut', 2, {}], [4500, 'heal', 2, {}]])],
-      ['Count on WAIT 1 only', 'Its copy is on the other side, so WAIT never confirms these writes. The client knows that they are not safe.', cluster([[500, 'cut', 2, {}], [4500, 'heal', 2, {}]])],
+      ['Count on WAIT 1 only', 'Its replica is on the other side, so WAIT never confirms these writes. The client knows that they are not safe.', cluster([[500, 'cut', 2, {}], [4500, 'heal', 2, {}]])],
     ],
   },
   {
     name: 'durable',
     title: 'Was anything lost?',
-    question: 'You kill a primary that has just lost touch with its copies. Was anything lost?',
+    question: 'You kill a primary that has just lost touch with its replicas. Was anything lost?',
     unit: 'acknowledged writes are lost',
     one: 'acknowledged write is lost',
     format: num,
     crowd: { draw: drawShard },
     buttons: [
-      ['An ordinary shard', 'It says OK first, and copies later. It said OK to writes that never reached a copy, and they died with it.'],
-      ['A durable shard', 'It says OK when two of three nodes have the write. Without its copies, it said nothing, so the client knows which writes it has to check. The directive is cluster-durable.'],
+      ['An ordinary shard', 'It says OK first, and replicates later. It said OK to writes that never reached a replica, and they died with it.'],
+      ['A durable shard', 'It says OK when two of three nodes have the write. Without its replicas, it said nothing, so the client knows which writes it has to check. The directive is cluster-durable.'],
     ],
   },
   {

@@ -33,7 +33,7 @@ export class Source {
     const wanted = isScene ? usual : (readLink() ?? usual);
     this.bytes = bytes;
     this.wanted = wanted;
-    const isSame = ['seed', 'size', 'copies'].every(name => wanted[name] === usual[name]);
+    const isSame = ['seed', 'size', 'replicas'].every(name => wanted[name] === usual[name]);
     // Two runs of the same cluster agree until somebody does something.
     const ends = JSON.stringify(wanted.actions) === JSON.stringify(usual.actions) ? [] : [...wanted.actions, ...usual.actions].map(([t]) => t);
     this.horizon = isSame ? Math.min(...ends, events.at(-1).t) : events.at(-1).t;
@@ -110,9 +110,9 @@ export class Source {
 
   // The whole run: this address always shows the same, to the last event.
   link() {
-    const { seed, size, copies, actions } = this.wanted;
+    const { seed, size, replicas, actions } = this.wanted;
     const done = actions.map(([t, verb, n, more]) => `${verb}.${n}${more.to ? `.${more.to}.${more.count}` : ''}@${t}`);
-    return `${location.origin}${location.pathname}#seed=${seed}&nodes=${size}&copies=${copies}${done.length ? `&do=${done.join(',')}` : ''}`;
+    return `${location.origin}${location.pathname}#seed=${seed}&nodes=${size}&replicas=${replicas}${done.length ? `&do=${done.join(',')}` : ''}`;
   }
 }
 
@@ -123,11 +123,11 @@ function readLink() {
   if (!location.hash) return null;
   const link = new URLSearchParams(location.hash.slice(1));
   const size = within(link.get('nodes'), 3, 40, 6);
-  const copies = within(link.get('copies'), 0, 2, 1);
+  const replicas = within(link.get('replicas'), 0, 2, 1);
   const actions = (link.get('do') ?? '')
     .split(',')
     .map(text => /^([a-z]+)\.(\d{1,2})(?:\.(\d{1,2})\.(\d{1,5}))?@(\d{1,8})$/.exec(text))
     .filter(found => found && VERBS.has(found[1]))
     .map(([, verb, n, to, count, t]) => [+t, verb, +n, to ? { to: +to, count: +count } : {}]);
-  return { seed: within(link.get('seed'), 0, 999999, 7), size, copies: Math.min(copies, Math.floor(size / 3) - 1), actions };
+  return { seed: within(link.get('seed'), 0, 999999, 7), size, replicas: Math.min(replicas, Math.floor(size / 3) - 1), actions };
 }

@@ -46,7 +46,7 @@ function begin(s, e) {
   for (const x of s.all.values()) x.shard ??= s.all.get(x.of).shard;
 }
 
-// A primary and its copies are a shard, and share a colour. So the keys keep theirs in a failover.
+// A primary and its replicas are a shard, and share a colour. So the keys keep theirs in a failover.
 function newShard(s) {
   const used = new Set([...s.all.values()].map(x => x.shard));
   let shard = 0;

@@ -13,7 +13,7 @@ function decision(s, x, candidate) {
   if (candidate) {
     const { votes, needed } = candidate;
     const by = votes.at(-1)?.by;
-    if (!votes.length) return [`Node ${candidate.n} asks: vote for me?`, `It has a copy of the keys of node ${candidate.asks}.`];
+    if (!votes.length) return [`Node ${candidate.n} asks: vote for me?`, `It is a replica of node ${candidate.asks}.`];
     if (votes.length >= needed) return [`Node ${by} votes for it, too: a majority.`, `${needed} votes are more than half, so nobody else can win.`];
     return [votes.length > 1 ? `Node ${by} votes for it, too.` : `Node ${by} votes for node ${candidate.n}.`, `It needs ${many(needed - votes.length, 'more vote')}.`];
   }
@@ -30,7 +30,7 @@ function complaint(s, tale) {
   const sum = name => second.reduce((total, load) => total + load[name], 0);
   const failed = Math.round((100 * sum('refused')) / Math.max(1, sum('ok') + sum('refused')));
   if (tale?.heir && tale.over && !tale.well && s.t - tale.over < 400) {
-    return { text: `Node ${tale.heir} takes over from node ${tale.lost}.`, advice: 'Same slots, same keys, new owner. Clients learn it from the reply MOVED: "ask that node".' };
+    return { text: `Node ${tale.heir} takes over from node ${tale.lost}.`, advice: 'Same slots, same keys, new primary. Clients learn it from the reply MOVED: "ask that node".' };
   }
   if (sum('refused') < UNWELL_MIN || failed < 5) return null;
   const text = tale?.over && !tale.well ? 'The keys are back, but' : 'All keys are available, but';
@@ -53,7 +53,7 @@ export function headline(s, problem) {
   const lost = down.find(x => slotsOf(s, x.n));
   const unavailable = `${first(ofKeys(gone))} are unavailable`;
   if (lost?.failed && !copiesOf(s, lost.n).length) {
-    return { text: `${unavailable}, and no other node has a copy.`, advice: 'They come back when their node does:', heal: lost.fault && lost };
+    return { text: `${unavailable}, and there is no replica.`, advice: 'They come back when their node does:', heal: lost.fault && lost };
   }
   if (candidate || lost?.doubts.length) {
     const [text, advice] = decision(s, lost, candidate);
@@ -76,13 +76,13 @@ export function headline(s, problem) {
 function calm(s, { all, down, broken, bare, tale }) {
   const slow = all.find(x => x.fault === 'slow');
   if (down.length) {
-    const safe = bare.length ? `${first(nodes(bare))} now ha${bare.length > 1 ? 've' : 's'} no copy. To be safe again:` : 'Every key still has a copy.';
+    const safe = bare.length ? `${first(nodes(bare))} now ha${bare.length > 1 ? 've' : 's'} no replica. To be safe again:` : 'Every key still has a replica.';
     const took = tale?.took ? `Node ${tale.heir} took over from node ${tale.lost} after ${sec(tale.took)}. ` : '';
     return { text: took ? 'All requests are answered again.' : 'All keys are available.', advice: took + safe, heal: broken };
   }
   if (slow) return { text: `Node ${slow.n} is slow but still alive.`, advice: 'The cluster does not replace slow nodes. To help it:', heal: slow };
   const copying = all.find(x => x.copying);
   if (copying) return { text: 'All keys are available.', advice: `Node ${copying.n} is getting its data.` };
-  const advice = bare.length ? `${first(nodes(bare))} ha${bare.length > 1 ? 've' : 's'} no copy.` : tale ? 'Every key has a copy.' : s.durable.length ? 'Each write goes to a copy before its client gets a reply. Kill a node, and watch.' : 'Nodes outside the ring serve its slots; their copies are inside. Kill one, and watch.';
+  const advice = bare.length ? `${first(nodes(bare))} ha${bare.length > 1 ? 've' : 's'} no replica.` : tale ? 'Every key has a replica.' : s.durable.length ? 'Each write goes to a replica before its client gets a reply. Kill a node, and watch.' : 'Nodes outside the ring serve its slots; their replicas are inside. Kill one, and watch.';
   return { text: 'All keys are available.', advice };
 }

@@ -274,8 +274,8 @@ if (!source.isLive) {
   $('setup').addEventListener('close', () => {
     if ($('setup').returnValue !== 'start') return;
     const size = +form.size.value;
-    const copies = Math.min(+form.copies.value, Math.floor(size / 3) - 1);
-    beginAnew({ seed: +form.seed.value || 0, size, copies, actions: [] });
+    const replicas = Math.min(+form.replicas.value, Math.floor(size / 3) - 1);
+    beginAnew({ seed: +form.seed.value || 0, size, replicas, actions: [] });
   });
 }
 new ResizeObserver(() => {

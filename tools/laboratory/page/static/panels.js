@@ -32,7 +32,7 @@ export function paintTools(s, view) {
     return;
   }
   const slots = slotsOf(s, x.n);
-  const about = x.of ? (isSilent(x) ? `replaced by node ${x.of}` : `copy of node ${x.of}`) : slots ? `${num(slots)} slots` : 'no slots';
+  const about = x.of ? (isSilent(x) ? `replaced by node ${x.of}` : `replica of node ${x.of}`) : slots ? `${num(slots)} slots` : 'no slots';
   const button = (verb, text, key) => `<button data-act="${verb}" data-key="${verb}">${text}<kbd>${key}</kbd></button>`;
   const verbs = x.fault
     ? `<button class="go" data-act="heal" data-key="heal">${undo(x.fault, 'it')}<kbd>R</kbd></button>`
@@ -143,7 +143,7 @@ export function paintList(s, view) {
   const rows = owners.flatMap(x => [x, ...all.filter(copy => copy.of === x.n)]);
   const down = rows.filter(isSilent).length;
   const port = x => escape(x.addr.replace('127.0.0.1', ''));
-  const name = x => (x.of ? (isSilent(x) ? 'was replaced' : `copy of ${x.of}`) : port(x));
+  const name = x => (x.of ? (isSilent(x) ? 'was replaced' : `replica of ${x.of}`) : port(x));
   set($('count'), `${all.length} nodes${down ? `, <span class="signal">${down} down</span>` : ''}`);
   set(
     $('nodes'),

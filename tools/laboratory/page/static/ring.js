@@ -1,4 +1,4 @@
-// The ring of slots and the nodes. A failover is a movement: the copy walks to the middle, and then
+// The ring of slots and the nodes. A failover is a movement: the replica walks to the middle, and then
 // out to the slots, which keep their colour.
 
 import { $, calm, set, svg, sizeOf } from './dom.js';
@@ -132,7 +132,7 @@ function paintNode(s, view, x) {
   element.setAttribute('class', `node ${isPicked ? 'picked' : ''}`);
   element.setAttribute('tabindex', isPicked ? 0 : -1);
   element.setAttribute('aria-pressed', isPicked);
-  const role = x.of ? `copy of node ${x.of}` : `primary with ${num(slots)} slots`;
+  const role = x.of ? `replica of node ${x.of}` : `primary with ${num(slots)} slots`;
   element.setAttribute('aria-label', `Node ${x.n}, ${role}${said ? `, ${said}` : ''}`);
   const corner = { x: r * 0.8, y: r * 0.74 };
   const badge = x.fault

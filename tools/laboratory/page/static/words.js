@@ -47,22 +47,22 @@ export const undo = (fault, who) => FAULTS[fault].undo.replace('#', who);
 
 const REFUSALS = {
   ALREADY_VOTED: 'it has already voted in this round',
-  VOTED_RECENTLY: 'it has just voted for another copy',
+  VOTED_RECENTLY: 'it has just voted for another replica',
   PRIMARY_UP: 'it still hears from the primary',
   NO_MAJORITY: 'it cannot reach a majority itself',
   OLD_EPOCH: 'that round is over',
-  NO_DATA: 'another copy has more data',
+  NO_DATA: 'another replica has more data',
 };
 
 const WORDS = {
   fault(s, e) {
     const slots = slotsOf(s, e.n);
-    const copies = copiesOf(s, e.n).map(x => x.n);
+    const replicas = copiesOf(s, e.n).map(x => x.n);
     const x = s.all.get(e.n);
-    let effect = `It held ${ofKeys(slots)}, and no other node has a copy.`;
+    let effect = `It held ${ofKeys(slots)}, and had no replica.`;
     if (e.fault === 'slow') effect = `Each of its answers now takes up to ${e.ms}\u00a0ms longer.`;
-    else if (!slots) effect = x.of ? `It was a copy of node ${x.of}, so no requests are affected.` : 'It had no slots, so no requests are affected.';
-    else if (copies.length) effect = `It held ${ofKeys(slots)}. ${first(nodes(copies))} ${copies.length > 1 ? 'have copies' : 'has a copy'}.`;
+    else if (!slots) effect = x.of ? `It was a replica of node ${x.of}, so no requests are affected.` : 'It had no slots, so no requests are affected.';
+    else if (replicas.length) effect = `It held ${ofKeys(slots)}. ${first(nodes(replicas))} ${replicas.length > 1 ? 'are its replicas' : 'is its replica'}.`;
     const text = `${e.by === 'demo' ? 'To show you what happens, we' : 'You'} ${FAULTS[e.fault].verb} node ${e.n}. ${effect}`;
     if (e.fault !== 'cut' || !slots) return { text };
     return {
@@ -95,9 +95,9 @@ const WORDS = {
     why: 'To a node, "the others died" and "I was cut off" look the same. If no majority were needed, both halves would accept writes, and one half would lose them.',
   }),
   asks: (s, e) => ({
-    text: `Node ${e.n} has a copy of node ${e.place}'s data and asks for votes.`,
+    text: `Node ${e.n} is a replica of node ${e.place} and asks for votes.`,
     ask: `Why node ${e.n}?`,
-    why: 'The most up-to-date copy asks first. Each primary votes only once per round, so two copies can never both win.',
+    why: 'The most up-to-date replica asks first. Each primary votes only once per round, so two replicas can never both win.',
   }),
   vote(s, e) {
     const votes = sorted(s.all.get(e.to).votes.map(vote => vote.by));
@@ -116,10 +116,10 @@ const WORDS = {
           ask: 'Can a write be lost?',
           why: s.durable.length
             ? 'None that was acknowledged. These shards are durable: a primary answers when a majority has the write, and only a node that has all such writes can win.'
-            : 'Yes. A primary answers the client first and updates its copies afterwards. A write that it acknowledged just before it died may never have reached a copy. WAIT makes a write safer.',
+            : 'Yes. A primary answers the client first and updates its replicas afterwards. A write that it acknowledged just before it died may never have reached a replica. WAIT makes a write safer.',
         },
   orphaned: (s, e) => ({
-    text: `${num(e.slots)} slots have no copy on any other node. Their keys are unavailable until node ${e.n} returns.`,
+    text: `${num(e.slots)} slots have no replica. Their keys are unavailable until node ${e.n} returns.`,
   }),
   stepped: (s, e) => ({ text: `Node ${e.n} cannot reach a majority, so it stops serving.` }),
   lost: (s, e) => ({
