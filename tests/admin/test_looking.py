@@ -75,6 +75,12 @@ def test_call_asks_all_and_tells_each_answer(cluster: LocalCluster) -> None:
     )
 
 
+def test_nodes_that_forward_answer_only_for_themselves() -> None:
+    with LocalCluster(2, 0, relayed=False, options={"cluster-forward": "yes"}) as forwarding:
+        forwarding.client().set("key", "value")
+        assert "1 key" in admin("info", forwarding.nodes[0].address).must().out
+
+
 def test_pipes_hold_no_colour_unless_forced(cluster: LocalCluster) -> None:
     place = cluster.nodes[0].address
     assert "\033" not in admin("check", place).must().out

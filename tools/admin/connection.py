@@ -265,6 +265,10 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
                 reply = wire.read()
                 if isinstance(reply, hiredis.ReplyError):
                     raise self.refusal(request[:1], reply)
+            # Otherwise, a node with `cluster-forward` would answer DBSIZE and SCAN for all nodes.
+            # A server that refuses this command doesn't forward, either.
+            wire.send(["READWRITE"])
+            wire.read()
         except BaseException:
             wire.close()
             raise

@@ -24,8 +24,7 @@ from .locks import held, in_turns
 from .opened import OpenCache
 from .values import Codec
 
-#: Takes the new values by argument; None for what was deleted.from .values import Codec
-
+#: Takes the new values by argument; None for what was deleted.
 Write = Callable[[Any], Awaitable[None]]
 
 _PARTS: Final = 16
