@@ -37,8 +37,8 @@ _PARTS: Final = (
 )
 _WIDTH: Final = 560
 _MARGIN: Final = 16
-_BARS_LEFT: Final = 152
-_BARS_WIDTH: Final = 250
+_BARS_LEFT: Final = 164
+_BARS_WIDTH: Final = 240
 _ROW_HEIGHT: Final = 24
 _STYLE: Final = """<style>
 svg { --ink: #1b1c20; --quiet: #5f6169; --paper: #fbfaf6 }
