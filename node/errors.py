@@ -73,6 +73,7 @@ NO_AUTH = CommandError(b"NOAUTH Authentication required.")
 WRONG_PASSWORD = CommandError(b"WRONGPASS invalid username-password pair or user is disabled.")
 REPLY_TOO_LONG = CommandError(b"ERR not enough memory for the reply")
 OUT_OF_MEMORY = CommandError(b"OOM command not allowed when used memory > 'maxmemory'.")
+NO_MEMORY = CommandError(b"OOM command not allowed when the system grants no more memory.")
 LOADING = CommandError(b"LOADING Redis is loading the dataset in memory")
 EXEC_ABORT = CommandError(b"EXECABORT Transaction discarded because of previous errors.")
 BUSY_SCRIPT = CommandError(

@@ -99,6 +99,7 @@ class Machine:
         add(self._kernel.records)
         auto_limit = add(make(AutoLimit))
         self.chores = add(self._kernel.chores)
+        self.defrag = self._kernel.defrag
         self._switches = add(DebugSwitches())
         self._field_expiry = FieldExpiryCycle(self.keyspace, self.chores, self._may_expire)
         self._producer_expiry = ProducerExpiryCycle(self._kernel.limits.producers)

@@ -10,7 +10,7 @@ from ..dispatch.parts import Parts
 from ..dispatch.registry import command, since
 from ..dispatch.session import Session
 from ..errors import SYNTAX
-from ..observe.sections_data import MemoryReport, memory_report
+from ..observe.sections_data import MemoryReport, growth, memory_report
 from ..resp.encoder import OK, integer
 from ..scripting.functions import Functions
 from ..scripting.scripts import Scripts
@@ -89,19 +89,20 @@ def stats(
         "dataset.percentage": report.dataset_percentage,
         "peak.percentage": report.peak_percentage,
         "allocator.allocated": report.allocated,
-        "allocator.active": report.resident,
-        "allocator.resident": report.resident,
+        "allocator.active": report.active,
+        "allocator.resident": report.kept,
         "allocator.muzzy": 0,
-        "allocator-fragmentation.ratio": report.fragmentation_ratio,
-        "allocator-fragmentation.bytes": surplus,
-        "allocator-rss.ratio": 1.0,
-        "allocator-rss.bytes": 0,
-        "rss-overhead.ratio": 1.0,
-        "rss-overhead.bytes": 0,
+        **_growth("allocator-fragmentation", report.active, report.allocated),
+        **_growth("allocator-rss", report.kept, report.active),
+        **_growth("rss-overhead", report.resident, report.kept),
         "fragmentation": report.fragmentation_ratio,
         "fragmentation.bytes": surplus,
     }
     return session.encoder.encode(figures)
+
+
+def _growth(name: str, larger: int, smaller: int) -> dict[str, float]:
+    return dict(zip((f"{name}.ratio", f"{name}.bytes"), growth(larger, smaller), strict=True))
 
 
 @command("MEMORY DOCTOR")
@@ -119,8 +120,8 @@ def _diagnosis(report: MemoryReport, client_count: int) -> str:
     if report.peak > report.used * _HIGH_PEAK_RATIO:
         findings.append(
             f"Peak: at its highest the data took {_human(report.peak)}, now it takes "
-            f"{_human(report.used)}. The process gives memory back to the system only in part, "
-            "so it may look larger than it needs to be until it is restarted."
+            f"{_human(report.used)}. What is not needed anymore goes back to the system within "
+            "seconds, except for some of the memory of extensions."
         )
     if report.resident > report.allocated * _HIGH_RESIDENT_RATIO:
         findings.append(
@@ -145,7 +146,7 @@ def _human(size_bytes: int) -> str:
 @command("MEMORY PURGE")
 @since("4.0.0", tips="request_policy:all_shards response_policy:all_succeeded")
 def purge(session: Session, args: list[bytes]) -> bytes:
-    """Does nothing, because Python releases memory itself."""
+    """Does nothing, because the node gives memory back to the system by itself."""
     return OK
 
 
@@ -154,8 +155,12 @@ def purge(session: Session, args: list[bytes]) -> bytes:
 def allocator_statistics(session: Session, args: list[bytes], parts: Parts) -> bytes:
     """Returns the statistics of the allocator, if available."""
     report = parts.call(memory_report)
+    pages = report.pages
     text = (
-        "Python's own allocator serves this process; it keeps no statistics at run time.\n"
+        f"Pages: {pages.held} bytes, with {pages.live} bytes of keys and collections\n"
+        f"Pages that can be emptied: {pages.reclaimable + pages.marked} bytes\n"
+        f"Empty pages: {pages.spare} bytes\n"
+        "Everything else comes from the allocators of Python and the C library.\n"
         f"Accounted for: {report.used} bytes, resident: {report.resident} bytes\n"
     )
     return session.encoder.verbatim(text.encode())

@@ -15,15 +15,6 @@ _IMMUTABLE: Final = Trait.IMMUTABLE
 _HIDDEN: Final = Trait.HIDDEN
 
 
-def _defragmentation_problem(wanted: bool) -> str | None:
-    if not wanted:
-        return None
-    return (
-        "Active defragmentation cannot be enabled: it requires a Redis server compiled with a "
-        "modified Jemalloc like the one shipped by default with the Redis source distribution"
-    )
-
-
 class IgnoredDirectives(Declarations):
     """Names, defaults and limits; without a section, because nothing describes them."""
 
@@ -31,7 +22,7 @@ class IgnoredDirectives(Declarations):
     cluster_ping_interval = integer(0, traits=_HIDDEN, maximum=LONG_MAX)
     enable_module_command = enum("no", ("no", "yes", "local"), traits=_IMMUTABLE)
     activerehashing = boolean(True)
-    activedefrag = boolean(False, validate=_defragmentation_problem)
+    activedefrag = boolean(False)
     active_defrag_ignore_bytes = memory(100 * 1024**2, minimum=1)
     active_defrag_threshold_lower = integer(10, maximum=1000)
     active_defrag_threshold_upper = integer(100, maximum=1000)

@@ -30,8 +30,10 @@ cdef extern from *:
     """
 
 include "call/buffers.pxi"
+include "store/pages.pxi"
 include "state.pxi"
 include "store/entries.pxi"
+include "store/moving.pxi"
 include "store/matching.pxi"
 include "structures/collections.pxi"
 include "store/table.pxi"

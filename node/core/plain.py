@@ -9,6 +9,7 @@ from .call.call import integer_in as integer_of
 from .loop.held_replies import HeldReplies
 from .loop.loop import CommandBase, DataPlaneBase, Loop, SessionBase
 from .state import ClockBase, EffectsBase, Limits, MemoryBudget, Statistics
+from .store.pages import PageUse, has_memory, mark_pages, page_use, release_page
 from .store.removed import Removed
 from .store.snapshot import checksum, decode_listpack, decode_texts, encode_elements, join_texts
 from .store.store import Store
@@ -37,6 +38,7 @@ __all__ = [
     "ListValue",
     "Loop",
     "MemoryBudget",
+    "PageUse",
     "Removed",
     "SessionBase",
     "SetValue",
@@ -56,6 +58,7 @@ __all__ = [
     "encode_elements",
     "float_of",
     "has_bits",
+    "has_memory",
     "hash32",
     "hash64",
     "in_core",
@@ -65,6 +68,9 @@ __all__ = [
     "join_texts",
     "list_nodes",
     "load_scores",
+    "mark_pages",
+    "page_use",
+    "release_page",
     "save_scores",
     "union",
     "unite_registers",

@@ -55,11 +55,27 @@ cdef class Limits:
 
 cdef class MemoryBudget:
     cdef public int64_t used_bytes, limit_bytes, evicted_count
+    cdef public int64_t unused_max_bytes
     cdef public bint is_frozen, is_limited, only_volatile
     cdef public int order, samples
 
     def __cinit__(self):
         self.order, self.samples = -1, 5
+        self.unused_max_bytes = INT64_MAX
+
+    cdef inline bint _is_exceeded(self) noexcept:
+        return (self.is_limited and self.used_bytes > self.limit_bytes) or HEAP.is_short
+
+    cdef inline bint _is_fragmented(self) noexcept:
+        return HEAP.held + HEAP.spare - HEAP.live > self.unused_max_bytes
+
+    @property
+    def is_exceeded(self):
+        return self._is_exceeded()
+
+    @property
+    def is_fragmented(self):
+        return self._is_fragmented()
 
 
 cdef class Statistics:

@@ -155,6 +155,7 @@ class MemoryBudget:
         "only_volatile",
         "order",
         "samples",
+        "unused_max_bytes",
         "used_bytes",
     )
 
@@ -168,9 +169,21 @@ class MemoryBudget:
         self.only_volatile = False
         self.samples = 5
         self.evicted_count = 0
+        #: How much of the resident pages may be unused before `is_fragmented` is set.
+        self.unused_max_bytes = 1 << 62
         #: Set while a child process reads the data: accesses are not recorded, because each one
         #: would make the system copy a page.
         self.is_frozen = False
+
+    @property
+    def is_exceeded(self) -> bool:
+        """Whether the limit is exceeded, or the system has refused memory (`has_memory`)."""
+        return self.is_limited and self.used_bytes > self.limit_bytes
+
+    @property
+    def is_fragmented(self) -> bool:
+        """Whether pages must be compacted before keys are evicted; never in the plain core."""
+        return False
 
 
 class Limits:

@@ -72,6 +72,8 @@ class Checks:
         self.forward: Forward | None = None
         self.relay: Forward | None = None
         self.make_room: Check | None = None
+        #: Takes its place without `maxmemory`, while the system refuses memory.
+        self.on_shortage: Check | None = None
         self.check_disk: Check | None = None
         self.check_replication: Check | None = None
         self.check_stale: Check | None = None

@@ -12,7 +12,7 @@ busy, transaction, pause.
 from collections.abc import Callable
 from typing import Final
 
-from ..core import ALL_WRITES
+from ..core import ALL_WRITES, has_memory
 from ..errors import (
     NO_AUTH,
     NO_MULTI_HERE,
@@ -307,6 +307,8 @@ class Gate(Checks):
                 return self.forward(session, command, args)
         if self.make_room is not None:
             self.make_room(session, command, args)
+        elif self.on_shortage is not None and not has_memory():
+            self.on_shortage(session, command, args)
         if self.check_disk is not None:
             self.check_disk(session, command, args)
         if self.check_replication is not None:

@@ -10,6 +10,7 @@ from ..config import Config
 from ..core import Channels
 from ..data.chores import Chores
 from ..data.clock import Clock
+from ..data.defrag import Defrag
 from ..data.keyspace import Keyspace
 from ..data.lazyfree import LazyFree
 from ..data.limits import CollectionLimits
@@ -58,6 +59,8 @@ class Kernel:
         self.chores = Chores(timer)
         self.chores.after_step = partial(self.keyspace.effects.deliver, is_one=False)
         self.keyspace.compaction.join(self.chores)
+        #: Compacts the pages of the keys.
+        self.defrag = Defrag(self.keyspace, self.chores, timer)
         #: Frees large objects in small steps.
         self.garbage = self.keyspace.garbage = LazyFree(self.chores)
         #: Filled in by `PubSub`.

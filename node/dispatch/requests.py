@@ -11,7 +11,7 @@ from typing import Final
 from ...slots.hashing import key_slot
 from ..core import ALL_WRITES, Loop
 from ..data.database import Database
-from ..errors import INTERNAL, CommandError, ProtocolError
+from ..errors import INTERNAL, NO_MEMORY, CommandError, ProtocolError
 from ..resp.encoder import error
 from ..values.numbers import parse_integer
 from .acl.accounts import Accounts
@@ -171,7 +171,7 @@ class RequestRunner:
                 or (session.rights is not None and command.full_name not in session.rights)
                 or not command.low <= len(args) <= command.quick_high
                 or not self._may_touch(session, command, args)
-                or (budget.is_limited and budget.used_bytes > budget.limit_bytes)
+                or budget.is_exceeded
             ):
                 reply, untimed = self.run_one(session, args), 0
             else:
@@ -276,6 +276,10 @@ class RequestRunner:
         return failure.encoded()
 
     def _on_bug(self, session: Session, failure: Exception) -> bytes:
+        if isinstance(failure, MemoryError):
+            self._log.warning(f"The system has no memory for a command of client {session.address}")
+            self._records.count_error(NO_MEMORY)
+            return NO_MEMORY.encoded()
         self._log.exception(f"A command of client {session.address} failed", failure)
         self._records.count_error(INTERNAL)
         return INTERNAL.encoded()

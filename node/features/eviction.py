@@ -11,7 +11,7 @@ add. Once a cache is full, the chore also keeps a little memory free, so that fe
 from collections.abc import Callable
 from typing import Final
 
-from ..core import NO_EVICTION
+from ..core import NO_EVICTION, has_memory
 from ..data.database import Database
 from ..data.eviction_policies import Policy
 from ..dispatch.checks import Step
@@ -21,7 +21,7 @@ from ..dispatch.kernel import Kernel
 from ..dispatch.registry import Command, Flag, Trait
 from ..dispatch.session import Session
 from ..dispatch.transaction import flags_of
-from ..errors import OUT_OF_MEMORY
+from ..errors import NO_MEMORY, OUT_OF_MEMORY
 from .client_eviction import clients_bytes, next_check_ms
 
 #: Keys evicted between two reads of the clock.
@@ -31,6 +31,7 @@ _BATCH: Final = 32
 _RESERVE_SHARE: Final = 0.005
 _RESERVE_MAX_BYTES: Final = 4 << 20
 _RESERVE_FROM_LIMIT_BYTES: Final = 32 << 20
+_WARNING_PAUSE_MS: Final = 60_000
 
 
 class Eviction:
@@ -45,7 +46,10 @@ class Eviction:
         self.unaccounted_bytes = 0
         self.policy = Policy.NOEVICTION
         self._clients_bytes = 0
-        self._next_check_ms = 0
+        #: The part of the pages that no key can use.
+        self._wasted_bytes = 0
+        self._next_check_ms = self._next_warning_ms = 0
+        gate.on_shortage = self._before_command
         #: By how much the limit may be exceeded, because the chore is still evicting that.
         self._overdraft_bytes = 0
         #: `evicted_count` when the limit was set. Until it changes, the cache has not been full.
@@ -67,7 +71,7 @@ class Eviction:
     @property
     def overhead_bytes(self) -> int:
         """What is counted for the limit besides the data."""
-        return self._clients_bytes
+        return self._clients_bytes + self._wasted_bytes
 
     def set_unaccounted(self, size_bytes: int) -> None:
         """Leave this much less room for the data."""
@@ -76,10 +80,11 @@ class Eviction:
 
     def _measure_clients(self) -> None:
         self._clients_bytes = clients_bytes(self._clients)
+        self._wasted_bytes = self._kernel.defrag.apply_limit(self.limit_bytes)
         # The loop compares the keys with the rest, and calls `_before_command` above that.
         budget = self._kernel.keyspace.budget
         budget.is_limited = bool(self.limit_bytes)
-        budget.limit_bytes = self.limit_bytes - self._clients_bytes + self._overdraft_bytes
+        budget.limit_bytes = self.limit_bytes - self.overhead_bytes + self._overdraft_bytes
         self._next_check_ms = next_check_ms(self._kernel, self._clients)
         budget.limit_bytes -= self.unaccounted_bytes
 
@@ -110,12 +115,24 @@ class Eviction:
             # Queued requests use memory, whatever they do.
             takes_memory = True
         if takes_memory:
-            raise OUT_OF_MEMORY
+            raise OUT_OF_MEMORY if has_memory() else NO_MEMORY
+
+    def _is_short(self) -> bool:
+        """Whether the system refuses memory. No keys are evicted for that."""
+        if has_memory():
+            return False
+        if self._kernel.clock.monotonic_ms >= self._next_warning_ms:
+            self._next_warning_ms = self._kernel.clock.monotonic_ms + _WARNING_PAUSE_MS
+            self._kernel.log.warning(
+                "The system grants no more memory, so writes are refused. Delete keys, set a lower "
+                "maxmemory, or raise the limits of the process (ulimit -v, ulimit -d)."
+            )
+        return True
 
     @property
     def is_exceeded(self) -> bool:
-        """Whether there is a limit, and it is exceeded."""
-        return self._excess_bytes() > 0
+        """Whether the limit is exceeded, or the system refuses memory."""
+        return self._excess_bytes() > 0 or self._is_short()
 
     def _excess_bytes(self) -> int:
         """By how much the limit is exceeded."""
@@ -145,8 +162,9 @@ class Eviction:
         If that takes longer than a request may be delayed, the rest is left to the chore.
         """
         if self._excess_bytes() <= 0 or self._is_suspended:
-            return True
+            return not self._is_short()
         timer, budget = self._kernel.timer, self._kernel.keyspace.budget
+        self._kernel.defrag.catch_up()
         ends_ns = timer() + _time_limit_ns(self._kernel.config.maxmemory_eviction_tenacity)
         if not self._evict(budget.limit_bytes, lambda: timer() > ends_ns):
             self._set_overdraft(0)
@@ -154,7 +172,7 @@ class Eviction:
         if budget.used_bytes > budget.limit_bytes:
             self._set_overdraft(self._overdraft_bytes + budget.used_bytes - budget.limit_bytes)
             self._chore.wake()
-        return True
+        return not self._is_short()
 
     def _target_bytes(self) -> int:
         """Down to how much memory the chore evicts."""
@@ -173,6 +191,7 @@ class Eviction:
         return max(0, budget.used_bytes - self._target_bytes())
 
     def _step(self, is_time_up: Callable[[], bool]) -> bool:
+        self._kernel.defrag.catch_up()
         if not (self._backlog() and self._evict(self._target_bytes(), is_time_up)):
             self._set_overdraft(0)
             return False

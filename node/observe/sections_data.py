@@ -10,7 +10,7 @@ from attrs import frozen
 
 from ..cluster.cluster import Cluster
 from ..config.kinds import AutoSize
-from ..core import LIFETIME_BYTES
+from ..core import IS_COMPILED, LIFETIME_BYTES, PageUse, page_use
 from ..data.database import Database
 from ..data.field_expiry import count_volatile_hashes
 from ..data.kinds import type_name
@@ -64,11 +64,22 @@ class MemoryReport:
     startup: int
     #: All that is counted.
     used: int
+    pages: PageUse
 
     @property
     def allocated(self) -> int:
         """All known memory, including the interpreter."""
         return self.startup + self.used
+
+    @property
+    def active(self) -> int:
+        """The same with the holes in pages."""
+        return self.allocated + self.pages.held - self.pages.live
+
+    @property
+    def kept(self) -> int:
+        """The same with the empty pages that have not gone back to the system yet."""
+        return self.active + self.pages.spare
 
     @property
     def overhead(self) -> int:
@@ -96,6 +107,16 @@ class MemoryReport:
         return self.resident / self.allocated if self.allocated else 0.0
 
 
+def growth(larger: int, smaller: int) -> tuple[float, int]:
+    """The ratio and the difference of two measures of the memory."""
+    return larger / smaller if smaller else 0.0, larger - smaller
+
+
+def _growth_fields(name: str, larger: int, smaller: int) -> Sequence[Field]:
+    ratio, difference = growth(larger, smaller)
+    return [(f"{name}_ratio", f"{ratio:.2f}"), (f"{name}_bytes", difference)]
+
+
 def memory_report(
     kernel: Kernel,
     clients: Clients,
@@ -115,6 +136,7 @@ def memory_report(
         resident=process.resident_bytes(),
         startup=process.startup_bytes,
         used=used,
+        pages=page_use(),
     )
 
 
@@ -135,7 +157,6 @@ def memory(
     use = report.use
     config = kernel.config
     total = process.total_memory_bytes
-    surplus = report.resident - report.allocated
     cluster = parts.maybe(Cluster)
     link_bytes = sum(cluster.buffered().values()) if cluster is not None else 0
     return [
@@ -152,8 +173,8 @@ def memory(
         ("used_memory_dataset", report.dataset),
         ("used_memory_dataset_perc", f"{report.dataset_percentage:.2f}%"),
         ("allocator_allocated", report.allocated),
-        ("allocator_active", report.resident),
-        ("allocator_resident", report.resident),
+        ("allocator_active", report.active),
+        ("allocator_resident", report.kept),
         ("allocator_muzzy", 0),
         ("total_system_memory", total),
         ("total_system_memory_human", _human(total)),
@@ -162,14 +183,10 @@ def memory(
         ("maxmemory_human", _human(config.maxmemory)),
         ("maxmemory_policy", config.maxmemory_policy),
         ("maxmemory_auto", int(isinstance(config.maxmemory, AutoSize))),
-        ("allocator_frag_ratio", f"{report.fragmentation_ratio:.2f}"),
-        ("allocator_frag_bytes", surplus),
-        ("allocator_rss_ratio", "1.00"),
-        ("allocator_rss_bytes", 0),
-        ("rss_overhead_ratio", "1.00"),
-        ("rss_overhead_bytes", 0),
-        ("mem_fragmentation_ratio", f"{report.fragmentation_ratio:.2f}"),
-        ("mem_fragmentation_bytes", surplus),
+        *_growth_fields("allocator_frag", report.active, report.allocated),
+        *_growth_fields("allocator_rss", report.kept, report.active),
+        *_growth_fields("rss_overhead", report.resident, report.kept),
+        *_growth_fields("mem_fragmentation", report.resident, report.allocated),
         ("mem_not_counted_for_evict", use.uncounted),
         ("mem_unaccounted", eviction.unaccounted_bytes),
         ("mem_replication_backlog", use.backlog),
@@ -179,9 +196,9 @@ def memory(
         ("mem_clients_normal", use.clients),
         ("mem_cluster_links", link_bytes),
         ("mem_aof_buffer", use.aof_buffer),
-        ("mem_allocator", "python"),
+        ("mem_allocator", "pages" if IS_COMPILED else "python"),
         ("mem_overhead_db_hashtable_rehashing", 0),
-        ("active_defrag_running", 0),
+        ("active_defrag_running", int(kernel.defrag.is_running)),
         ("lazyfree_pending_objects", kernel.garbage.pending),
         ("lazyfreed_objects", 0),
     ]

@@ -150,6 +150,7 @@ class Traffic:
         self._kernel.records.reset()
         self._kernel.keyspace.reset_counts()
         self._kernel.chores.reset_counts()
+        self._kernel.defrag.reset_counts()
         self._client_eviction.evicted_count = self._scripts.evicted_count = 0
         self._replication.figures.reset()
         self._persistence.reset_counts()

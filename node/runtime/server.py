@@ -139,6 +139,8 @@ class Server:
         )
         self.machine.replication.connect(self.replica_link, self.full_sync)
         # In a shared process, the memory of others would be taken for that of this node.
+        if not shares_process:
+            self.machine.defrag.claim_pages()
         is_watched = not shares_process and MemoryWatch.is_possible()
         self._memory_watch = MemoryWatch(self.machine) if is_watched else None
 

@@ -100,4 +100,5 @@ def test_every_input_is_answered_or_refused(seed: int, pytestconfig: pytest.Conf
             client = node.connect()
         node.advance(rng.randrange(100))
         node.tick()
+        node.machine.keyspace.database(0).move_out(1 << 40, True)
     assert answered > inputs // 2

@@ -4,6 +4,7 @@ from .call.call import check_length as check_string_length
 
 cdef extern from "Python.h":
     void PyErr_Clear()
+    bint PyErr_ExceptionMatches(PyObject *kind)
 
 ctypedef int (*Run)(Call call) except -1
 ctypedef int (*HiddenRun)(Call call) noexcept
@@ -250,7 +251,7 @@ cdef class Call(Words):
     cdef int _write_string(self, Word text, int64_t end_ms, uint32_t kind, size_t size) except -1:
         """A long string that is EDITED is extended with zeros to `size`."""
         cdef Opened *opened = &self.first
-        if size <= STRING_MAX:
+        if size <= (EDITED_MAX if kind else STRING_MAX):
             return self.store.write(&opened.place, opened.key.at, opened.key.size, text.at,
                                     text.size, end_ms, kind)
         value = <object>object_of(&text)
@@ -284,10 +285,10 @@ cdef class Call(Words):
                 value += bytes(size - old.size)
                 if self.store.measures:
                     self.store._note_size(object_of(&self.first.key), value)
-        elif entry != NULL and not is_object and size == old.size:
+        elif entry != NULL and not is_object and size == old.size <= EDITED_MAX:
             entry.shape |= EDITED
         else:
-            if size <= STRING_MAX:
+            if size <= EDITED_MAX:
                 self.text.size = 0
                 reserve(&self.text, size + 1)
                 memset(self.text.at, 0, size)

@@ -97,6 +97,10 @@ cdef Outcome run_in_core(Loop loop, Store store, Name *found, int count) except 
     # The type of the pointer hides exceptions from Cython, whose `try` takes as long as a GET.
     if (<HiddenRun>found.run)(loop.call) < 0:
         loop.replies.size = start
+        # A command that lacks memory may have done a part, and must not do that twice.
+        if store.effects.dirty == dirty and PyErr_ExceptionMatches(<PyObject *>MemoryError):
+            reply_failure(loop, found, count)
+            return READ
         if store.effects.dirty == dirty:
             PyErr_Clear()
             store.hits, store.misses = hits, misses

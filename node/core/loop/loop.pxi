@@ -250,8 +250,7 @@ cdef class Loop(Requests):
         return (command.low <= count <= command.high
                 and (count <= command.direct_high or found.run != NULL or self._is_simple(command))
                 and (self.served is None or self._may_touch(client, command, count))
-                and (not self.budget.is_limited or self.budget.used_bytes <= self.budget.limit_bytes
-                     or self._make_room(client.db)))
+                and (not self.budget._is_exceeded() or self._make_room(client.db)))
 
     cdef inline Outcome _try_in_core(
             self, SessionBase client, Name *found, CommandBase command, int count) except FAILED:
@@ -321,7 +320,8 @@ cdef class Loop(Requests):
         cdef Place victim
         cdef int count
         if (budget.order < 0 or budget.used_bytes != store.used_bytes or store.is_replica
-                or self.effects.wants_events or self.effects.wants_all):
+                or self.effects.wants_events or self.effects.wants_all
+                or budget._is_fragmented() or HEAP.is_short):
             return False
         for count in range(EVICTED_MAX):
             victim = store.choose_victim(budget.order, budget.only_volatile, budget.samples)

@@ -187,7 +187,7 @@ cdef bint run_nested(Loop loop, ScriptState state, int count) except -1:
             or (loop.served is not None and command.first_key and not (
                 loop._serves(command, count)
                 and (state.in_any_slot or state.slot == loop._first_slot(command, count))))
-            or (loop.budget.is_limited and loop.budget.used_bytes > loop.budget.limit_bytes)
+            or loop.budget._is_exceeded()
             or not loop._is_enough(client.db, command, count)):
         return False
     started = now_ns()

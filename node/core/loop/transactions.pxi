@@ -6,7 +6,7 @@ cdef bint queue_request(Loop loop, SessionBase client, CommandBase command, int 
     if (not command.can_queue or not command.low <= count <= command.high
             or (loop.served is not None and command.first_key
                 and not loop._serves(command, count))
-            or (loop.budget.is_limited and loop.budget.used_bytes > loop.budget.limit_bytes)):
+            or loop.budget._is_exceeded()):
         return False
     client.last_command = command
     client.queue.append((command, loop._arguments(count)))
@@ -19,7 +19,7 @@ cdef bint may_execute(Loop loop, SessionBase client, CommandBase command, int co
     return (command.runs_queue and command.low <= count <= command.high
             and not client.queue_broken and not client.is_watching and loop.slot_use is None
             and (loop.served is None or serves_all(loop, client.queue))
-            and not (loop.budget.is_limited and loop.budget.used_bytes > loop.budget.limit_bytes))
+            and not loop.budget._is_exceeded())
 
 
 cdef int run_queue(Loop loop, SessionBase client, list queue) except -1:
@@ -40,8 +40,8 @@ cdef int run_queue(Loop loop, SessionBase client, list queue) except -1:
                 # In a cluster, some commands have to check more if only they know their keys.
                 and (loop.served is None or command.first_key != -1)
                 and use_words(loop, args)
-                and loop._is_enough(client.db, command, len(args)) and not (
-                    loop.budget.is_limited and loop.budget.used_bytes > loop.budget.limit_bytes)):
+                and loop._is_enough(client.db, command, len(args))
+                and not loop.budget._is_exceeded()):
             found = loop._look_up(&loop.words[0])
             if found != NULL and found.command == <PyObject *>command and found.run != NULL:
                 outcome = run_in_core(loop, client.db, found, <int>len(args))

@@ -34,8 +34,10 @@ cdef enum:
     HASH_SHIFT = 45
     VOLATILE_SHIFT = 44
     ADDRESS_BITS = 4
-    # Longer strings remain Python objects, so that they are never copied.
-    STRING_MAX = 16384
+    # Longer strings remain Python objects, because they do not fit into a page.
+    STRING_MAX = 65000
+    # So do longer values that commands change, so that they are not copied each time.
+    EDITED_MAX = 16384
     # The candidates for eviction that a store remembers.
     POOL_SIZE = 16
     # Keys whose memory is fetched at the same time.
@@ -133,11 +135,6 @@ cdef inline Reference reference_of(Entry *entry) noexcept:
     return reference
 
 
-cdef inline size_t allocated(size_t size) noexcept:
-    """What the C library uses for an allocation: 8 bytes more, in steps of 16."""
-    return (size + 8 + 15) & ~<size_t>15 if size > 24 else 32
-
-
 cdef inline size_t entry_size(Entry *entry) noexcept:
     return value_of(entry) + value_size(entry) - <char *>entry
 
@@ -155,7 +152,7 @@ cdef bytes key_object(Entry *entry):
 cdef void free_entry(Entry *entry) noexcept:
     """Free an entry that is in no table anymore. This can run Python code."""
     cdef PyObject *value = reference_of(entry).value if entry.shape & OBJECT else NULL
-    free(entry)
+    deallocate(entry)
     if value != NULL:
         Py_DECREF(<object>value)
 

@@ -10,6 +10,7 @@ cdef class Store(AccessStats):
     cdef public Limits limits
     #: Set on replicas, which leave expiry to their primary.
     cdef public bint is_replica
+    cdef Tour tour
 
     def __init__(self, ClockBase clock, EffectsBase effects, MemoryBudget budget, seed=1):
         self.clock, self.effects, self.budget = clock, effects, budget
@@ -144,11 +145,14 @@ cdef class Store(AccessStats):
             if self.access_metric == FREQUENCY:
                 self.touch(old)
                 stamp = old.use >> 8
-            self.lifetime_count -= old.shape & VOLATILE
-        if old == NULL or allocated(entry_size(old)) != allocated(needed):
-            entry = <Entry *>malloc(allocated(needed) - 8)
+        if old == NULL or allocated(entry_size(old)) != allocated(needed) or GUARD_BYTES:
+            entry = <Entry *>allocate(needed)
             if entry == NULL:
                 raise MemoryError
+        if old != NULL:
+            self.lifetime_count -= old.shape & VOLATILE
+        if kind == OBJECT:
+            note_reference(entry)
         entry.use = stamp << 8 | (<uint32_t>size if size < 256 else 0)
         entry.shape = <uint32_t>length << SHAPE_BITS | flags
         at = <char *>(entry + 1)
@@ -166,12 +170,12 @@ cdef class Store(AccessStats):
                 self._insert(place, entry)
             except MemoryError:
                 self.lifetime_count -= flags & VOLATILE
-                free(entry)
+                deallocate(entry)
                 raise
         else:
             self.slots[place.slot].words[place.index] = word_of(place.hash, entry)
             if entry != old:
-                free(old)
+                deallocate(old)
         place.entry = entry
         self.count_bytes(<int64_t>memory_of(entry) - <int64_t>before)
         if freed != NULL:
@@ -274,9 +278,11 @@ cdef class Store(AccessStats):
         if was_volatile != (end_ms != NO_END):
             before = memory_of(old)
             size = size - 8 if was_volatile else size + 8
-            entry = <Entry *>malloc(allocated(size) - 8)
+            entry = <Entry *>allocate(size)
             if entry == NULL:
                 raise MemoryError
+            if old.shape & OBJECT:
+                note_reference(entry)
             entry[0] = old[0]
             entry.shape ^= VOLATILE
             memcpy(<char *>(entry + 1) + (0 if was_volatile else 8),
@@ -284,7 +290,7 @@ cdef class Store(AccessStats):
                    size - (8 if was_volatile else 16))
             self.lifetime_count += -1 if was_volatile else 1
             self.slots[place.slot].words[place.index] = word_of(place.hash, entry)
-            free(old)
+            deallocate(old)
             place.entry = entry
             self.count_bytes(<int64_t>memory_of(entry) - <int64_t>before)
         if end_ms != NO_END:
@@ -350,6 +356,7 @@ cdef class Store(AccessStats):
         self.measures, other.measures = other.measures, self.measures
         self.access_metric, other.access_metric = other.access_metric, self.access_metric
         self.pool_count = other.pool_count = 0
+        self.tour, other.tour = other.tour, self.tour
         self.count_bytes(difference)
         other.count_bytes(-difference)
 
@@ -372,6 +379,10 @@ cdef class Store(AccessStats):
         if isinstance(value, Collection):
             return (<Collection>value).used_bytes if self.measures else 0
         return self._measured(value) if self.measures else 0
+
+    def move_out(self, int64_t work, bint moves_all=False):
+        self.tour.work, self.tour.moves_all = work, moves_all
+        return continue_tour(self, &self.tour)
 
     def entry_bytes(self, bytes key):
         cdef Entry *entry = self.find_object(key).entry

@@ -438,6 +438,13 @@ class Store(AccessStats):
         size = _HEADER_BYTES + len(key) + length + _HEADER_BYTES
         return -(-size // _STEP_BYTES) * _STEP_BYTES + self._sizes.get(key, 0)
 
+    def move_out(self, work: int, moves_all: bool = False) -> bool:
+        """Move keys and blocks out of marked pages, or all of them; no command may be using any.
+
+        Continues a tour of the keys for about `work` times 3 ns; False if that has ended.
+        """
+        return False
+
     def entry_bytes(self, key: bytes) -> int:
         """The memory of a key and a string, or of a key and the reference to its collection."""
         value = self.stored(key)

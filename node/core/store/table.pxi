@@ -39,7 +39,7 @@ cdef class Removed:
                         values.append(<object>reference_of(entry).value)
                     free_entry(entry)
             if not slot.room:
-                free(slot.words)
+                deallocate(slot.words)
                 self.slot_count -= 1
         return 0
 
@@ -75,7 +75,7 @@ cdef class Table:
             for index in range(self.slots[number].room):
                 if self.slots[number].words[index]:
                     free_entry(entry_of(self.slots[number].words[index]))
-            free(self.slots[number].words)
+            deallocate(self.slots[number].words)
         free(self.slots)
 
     # --- finding keys -----------------------------------------------------------------------------
@@ -226,7 +226,7 @@ cdef class Table:
             if slot.words[index]:
                 last = max(last, home_of(&new, slot.words[index] >> HASH_SHIFT)) + 1
         new.room = max(last, homes) + 2
-        new.words = <uint64_t *>calloc(new.room, 8)
+        new.words = <uint64_t *>allocate_zeros(new.room * <size_t>8)
         if new.words == NULL:
             raise MemoryError
         last = 0
@@ -237,7 +237,7 @@ cdef class Table:
                 last += 1
         self.count_bytes(<int64_t>allocated(new.room * 8)
                          - <int64_t>(allocated(slot.room * 8) if slot.room else 0))
-        free(slot.words)
+        deallocate(slot.words)
         slot[0] = new
         return 0
 
@@ -259,7 +259,7 @@ cdef class Table:
         place.entry = NULL
         if not slot.count:
             self.count_bytes(-<int64_t>allocated(slot.room * 8))
-            free(slot.words)
+            deallocate(slot.words)
             memset(slot, 0, sizeof(Slot))
         elif slot.homes > 8 and slot.count * 4 < slot.homes:
             try:

@@ -65,7 +65,7 @@ cdef class Buckets(Collection):
         while self.long_count and at < end:
             self._find_long(at, past_piece(at), found)
             self._count_long(found[0], -1)
-            free(found[0])
+            deallocate(found[0])
             at = past_piece(at)
         self._free_memory(bucket)
 
@@ -74,7 +74,7 @@ cdef class Buckets(Collection):
     cdef int keep(self) except -1:
         cdef char *at
         if self.is_borrowed:
-            at = <char *>malloc(room_of(self.only.size))
+            at = <char *>allocate(room_of(self.only.size))
             if at == NULL:
                 raise MemoryError
             memcpy(at, self.only.at, self.only.size)
@@ -82,12 +82,36 @@ cdef class Buckets(Collection):
             self.used_bytes += allocated(room_of(self.only.size))
         return 0
 
+    cdef int move_blocks(self, Tour *tour) except -1:
+        cdef uint32_t index
+        self.buckets = <Bucket *>relocated(self.buckets, tour)
+        self.places = <uint32_t *>relocated(self.places, tour)
+        self.branches = <Branch *>relocated(self.branches, tour)
+        self._move_bucket(&self.only, tour)
+        for index in range(resume(tour, self.bucket_count), self.bucket_count):
+            if not may_visit(tour):
+                break
+            self._move_bucket(&self.buckets[index], tour)
+        return 0
+
+    cdef void _move_bucket(self, Bucket *bucket, Tour *tour) noexcept:
+        cdef char *at = <char *>relocated(bucket.at, tour)
+        cdef void *apart
+        bucket.at = at
+        while self.long_count and at < bucket.at + bucket.size:
+            if <uint8_t>at[0] == APART:
+                memcpy(&apart, at + 1, 8)
+                apart = relocated(apart, tour)
+                memcpy(at + 1, &apart, 8)
+            at = <char *>past_piece(at)
+            tour.work -= 1
+
     cdef bint _fit(self, Bucket *bucket, size_t size) noexcept:
         """Change the memory of a bucket for a new size; False if there is not enough."""
         cdef size_t room = room_of(size), before = room_of(bucket.size) if bucket.at != NULL else 0
         cdef char *at
         if room != before:
-            at = <char *>realloc(bucket.at, room)
+            at = <char *>reallocate(bucket.at, room)
             if at != NULL:
                 bucket.at = at
             elif room > before:
@@ -123,13 +147,13 @@ cdef class Buckets(Collection):
                 if texts[index].size > INLINE_MAX:
                     aparts[index] = set_apart(texts[index])
                     if aparts[index] == NULL:
-                        free(aparts[0])
+                        deallocate(aparts[0])
                         raise MemoryError
         self._find_long(bucket.at + start, bucket.at + end, old)
         at = self._replace(bucket, start, end, more)
         if at == NULL:
-            free(aparts[0])
-            free(aparts[1])
+            deallocate(aparts[0])
+            deallocate(aparts[1])
             raise MemoryError
         if text != NULL:
             at = write_piece(at, text, aparts[0])
@@ -142,7 +166,7 @@ cdef class Buckets(Collection):
         for index in range(2):
             self._count_long(aparts[index], 1)
             self._count_long(old[index], -1)
-            free(old[index])
+            deallocate(old[index])
         return 0
 
     cdef inline void _find_long(self, const char *at, const char *end, LongText **found) noexcept:
@@ -197,11 +221,11 @@ cdef class Buckets(Collection):
 
     cdef int _begin_places(self) except -1:
         """Make the single bucket the first one of many."""
-        cdef Bucket *buckets = <Bucket *>malloc(4 * sizeof(Bucket))
-        cdef uint32_t *places = <uint32_t *>calloc(2, sizeof(uint32_t))
+        cdef Bucket *buckets = <Bucket *>allocate(4 * sizeof(Bucket))
+        cdef uint32_t *places = <uint32_t *>allocate_zeros(2 * sizeof(uint32_t))
         if buckets == NULL or places == NULL:
-            free(buckets)
-            free(places)
+            deallocate(buckets)
+            deallocate(places)
             raise MemoryError
         buckets[0] = self.only
         memset(&self.only, 0, sizeof(Bucket))
@@ -233,7 +257,7 @@ cdef class Buckets(Collection):
         if old.depth == places.skipped + places.bits:
             self._tell_apart(old.first, &places)
         self._grow_buckets()
-        new.at = <char *>malloc(room_of(old.size))
+        new.at = <char *>allocate(room_of(old.size))
         if new.at == NULL:
             raise MemoryError
         self.used_bytes += allocated(room_of(old.size))
@@ -282,7 +306,7 @@ cdef class Buckets(Collection):
         cdef uint32_t index, place, count = 1 << self.bits
         # With random hashes, there are up to 8 places for each bucket.
         if not found.skipped and 2 * count <= 16 * self.bucket_count + 16:
-            places = <uint32_t *>realloc(self.places, 2 * count * sizeof(uint32_t))
+            places = <uint32_t *>reallocate(self.places, 2 * count * sizeof(uint32_t))
             if places == NULL:
                 raise MemoryError
             for index in range(count):
@@ -294,7 +318,7 @@ cdef class Buckets(Collection):
             return 0
         if not self.branch_count & (self.branch_count - 1):  # It is full.
             count = max(1, 2 * self.branch_count)
-            branches = <Branch *>realloc(self.branches, count * sizeof(Branch))
+            branches = <Branch *>reallocate(self.branches, count * sizeof(Branch))
             if branches == NULL:
                 raise MemoryError
             self.used_bytes += (count - self.branch_count) * sizeof(Branch)
@@ -313,7 +337,7 @@ cdef class Buckets(Collection):
         cdef uint32_t room = self.bucket_room + self.bucket_room // 4 + 4
         cdef Bucket *buckets
         if self.bucket_count == self.bucket_room:
-            buckets = <Bucket *>realloc(self.buckets, room * sizeof(Bucket))
+            buckets = <Bucket *>reallocate(self.buckets, room * sizeof(Bucket))
             if buckets == NULL:
                 raise MemoryError
             self.used_bytes += (<int64_t>allocated(room * sizeof(Bucket))
@@ -360,7 +384,7 @@ cdef class Buckets(Collection):
         cdef int depth = 1
         cdef void *at
         if self.bucket_count * 2 < self.bucket_room:
-            at = realloc(self.buckets, self.bucket_count * sizeof(Bucket))
+            at = reallocate(self.buckets, self.bucket_count * sizeof(Bucket))
             if at != NULL:
                 self.used_bytes -= (<int64_t>allocated(self.bucket_room * sizeof(Bucket))
                                     - <int64_t>allocated(self.bucket_count * sizeof(Bucket)))
@@ -374,7 +398,7 @@ cdef class Buckets(Collection):
                                 - <int64_t>allocated(count // 2 * sizeof(uint32_t)))
             count //= 2
             self.bits -= 1
-            at = realloc(self.places, count * sizeof(uint32_t))
+            at = reallocate(self.places, count * sizeof(uint32_t))
             if at != NULL:
                 self.places = <uint32_t *>at
 
@@ -401,7 +425,7 @@ cdef class Buckets(Collection):
         """Free a bucket, but not the long texts that it refers to."""
         if bucket.at != NULL:
             self.used_bytes -= allocated(room_of(bucket.size))
-            free(bucket.at)
+            deallocate(bucket.at)
 
     cdef void _free_places(self) noexcept:
         cdef int64_t branches = 1 if self.branch_count else 0
@@ -411,8 +435,8 @@ cdef class Buckets(Collection):
             self.used_bytes -= (branches * sizeof(Branch)
                                 + allocated(self.bucket_room * sizeof(Bucket))
                                 + allocated(<size_t>4 << self.bits))
-        free(self.buckets)
-        free(self.places)
-        free(self.branches)
+        deallocate(self.buckets)
+        deallocate(self.places)
+        deallocate(self.branches)
         self.buckets, self.places, self.branches = NULL, NULL, NULL
         self.bucket_count = self.bucket_room = self.branch_count = 0

@@ -46,6 +46,10 @@ cdef class Collection:
         """Offer about `count` members from a cursor on; returns the next one, or 0 at the end."""
         raise NotImplementedError
 
+    cdef int move_blocks(self, Tour *tour) except -1:
+        """Pass all its memory through `relocated`: blocks in a fixed order, with `may_visit`."""
+        raise NotImplementedError
+
     cdef int clear(self) noexcept:
         """Become an empty value without any memory."""
         return 0

@@ -8,7 +8,7 @@ blocks. There is room at both ends of the row, and at both ends of a block. An e
 from ..errors import STRING_TOO_LONG
 
 cdef enum:
-    BLOCK_BYTES = 4080
+    BLOCK_BYTES = 4096
     # The blocks of a new list need no allocation for their row.
     FEW_BLOCKS = 4
     # The memory of the object itself.
@@ -119,7 +119,7 @@ cdef class Blocks(Collection):
             self.text_bytes -= block.end - block.start
             if block.room:
                 self.used_bytes -= allocated(block.room)
-                free(block.text)
+                deallocate(block.text)
         if start - self.head < self.tail - stop:
             memmove(&self.blocks[self.head + stop - start], &self.blocks[self.head],
                     (start - self.head) * sizeof(Block))
@@ -137,7 +137,7 @@ cdef class Blocks(Collection):
         if self.head == 0 if is_near_head else self.tail == places:
             if 2 * count + 2 > places:
                 places *= 2
-                blocks = <Block *>malloc(places * sizeof(Block))
+                blocks = <Block *>allocate(places * sizeof(Block))
                 if blocks == NULL:
                     raise MemoryError
             start = (places - count) // 2
@@ -159,19 +159,19 @@ cdef class Blocks(Collection):
     cdef int _free_row(self) noexcept:
         if self.blocks != self.few:
             self.used_bytes -= allocated(self.places * sizeof(Block))
-            free(self.blocks)
+            deallocate(self.blocks)
         return 0
 
     cdef Block *_new_block(self, int64_t before, int64_t room, bint at_head) except NULL:
         """Add an empty block after this many others, to be filled from one end."""
-        cdef char *text = <char *>malloc(room)
+        cdef char *text = <char *>allocate(room)
         cdef Block *block
         if text == NULL:
             raise MemoryError
         try:
             block = &self.blocks[self._make_place(before)]
         except MemoryError:
-            free(text)
+            deallocate(text)
             raise
         block.text, block.room, block.count = text, room, 0
         block.start = block.end = room if at_head else 0
@@ -179,16 +179,26 @@ cdef class Blocks(Collection):
         self.last.number = -1
         return block
 
+    cdef int move_blocks(self, Tour *tour) except -1:
+        cdef int64_t number
+        if self.blocks != self.few:
+            self.blocks = <Block *>relocated(self.blocks, tour)
+        for number in range(self.head + resume(tour, self.tail - self.head), self.tail):
+            if not may_visit(tour):
+                break
+            self.blocks[number].text = <char *>relocated(self.blocks[number].text, tour)
+        return 0
+
     cdef int64_t _room_for(self, int64_t size) noexcept:
         """How much to allocate for a block with `size` bytes; long lists can spare more."""
-        return max(size, min(BLOCK_BYTES, size + max(64, self.text_bytes // 8)))
+        return allocated(max(size, min(BLOCK_BYTES, size + max(64, self.text_bytes // 8))))
 
     cdef int _widen(self, Block *block, int64_t more, bint at_head) except -1:
         """Make room at an end of a block, which gets a text of its own if it has none."""
         cdef int64_t used = block.end - block.start, room = self._room_for(used + more), start
         cdef char *text = block.text
         if used + more > block.room - block.room // 8:
-            text = <char *>malloc(room)
+            text = <char *>allocate(room)
             if text == NULL:
                 raise MemoryError
         else:
@@ -199,7 +209,7 @@ cdef class Blocks(Collection):
             self.used_bytes += allocated(room)
             if block.room:
                 self.used_bytes -= allocated(block.room)
-                free(block.text)
+                deallocate(block.text)
         block.text, block.room = text, room
         block.start, block.end = start, start + used
         return 0

@@ -213,7 +213,7 @@ cdef inline size_t room_of(size_t size) noexcept:
     cdef size_t step = 32
     while step * 16 < size:
         step *= 2
-    return ((size + 7 + step) & ~(step - 1)) - 8
+    return (size + step) & ~(step - 1)
 
 
 cdef inline uint64_t drawn(uint64_t *dice, uint64_t below) noexcept:
@@ -226,7 +226,7 @@ cdef inline uint64_t drawn(uint64_t *dice, uint64_t below) noexcept:
 
 cdef LongText *set_apart(Word *text) noexcept:
     """A copy of a long text; NULL if there is no memory."""
-    cdef LongText *apart = <LongText *>malloc(sizeof(LongText) + text.size)
+    cdef LongText *apart = <LongText *>allocate(sizeof(LongText) + text.size)
     if apart != NULL:
         apart.size = text.size
         memcpy(apart + 1, text.at, text.size)

@@ -41,7 +41,7 @@ cdef inline IdBlock *block_at(Row *row, int64_t index) noexcept:
 
 cdef void *resize(void *at, size_t before, size_t size, int64_t *used_bytes) except NULL:
     """Like `realloc`, and counts the memory."""
-    at = realloc(at, size)
+    at = reallocate(at, size)
     if at == NULL:
         raise MemoryError
     used_bytes[0] += <int64_t>allocated(size) - (<int64_t>allocated(before) if before else 0)
@@ -90,7 +90,7 @@ cdef int remove_blocks(Row *row, uint32_t index, uint32_t count, int64_t *used_b
     cdef uint32_t number, behind = row.count - index - count
     for number in range(index, index + count):
         used_bytes[0] -= allocated(block_at(row, number).room)
-        free(block_at(row, number).at)
+        deallocate(block_at(row, number).at)
     if index < behind:
         memmove(block_at(row, count), block_at(row, 0), index * sizeof(IdBlock))
         row.start += count
@@ -104,9 +104,18 @@ cdef int clear_row(Row *row, int64_t *used_bytes) noexcept:
     if row.blocks != NULL:
         remove_blocks(row, 0, row.count, used_bytes)
         used_bytes[0] -= allocated(row.room * sizeof(IdBlock))
-        free(row.blocks)
+        deallocate(row.blocks)
     memset(row, 0, sizeof(Row))
     return 0
+
+
+cdef void move_row(Row *row, Tour *tour) noexcept:
+    cdef uint32_t number
+    row.blocks = <IdBlock *>relocated(row.blocks, tour)
+    for number in range(resume(tour, row.count), row.count):
+        if not may_visit(tour):
+            return
+        block_at(row, number).at = <char *>relocated(block_at(row, number).at, tour)
 
 
 # --- records --------------------------------------------------------------------------------------
@@ -191,7 +200,7 @@ cdef int remove_record(Row *row, StreamId entry_id, size_t width, int64_t *used_
     if not block.count:
         remove_blocks(row, number, 1, used_bytes)
     elif 4 * block.count * width < block.room:
-        at = <char *>realloc(block.at, block.room // 2)
+        at = <char *>reallocate(block.at, block.room // 2)
         if at != NULL:
             used_bytes[0] -= allocated(block.room) - allocated(block.room // 2)
             block.at, block.room = at, block.room // 2

@@ -79,7 +79,7 @@ cdef class BlockList(Collection):
             self.size -= count_in(block.at)
             if self.long_count:
                 self._free_texts(block.at, 0, count_in(block.at))
-            free(block.at)
+            deallocate(block.at)
 
     cdef int _free_all(self) noexcept:
         cdef uint32_t number
@@ -90,12 +90,12 @@ cdef class BlockList(Collection):
         for number in range(self.block_count):
             self._discard_block(number)
         for group in range(self.group_count):
-            free(self.groups[group])
-        free(self.groups)
+            deallocate(self.groups[group])
+        deallocate(self.groups)
         self.groups, self.group_count, self.group_room = NULL, 0, 0
         free_index(&self.index, &self.used_bytes)
         if self.blocks != &self.single:
-            free(self.blocks)
+            deallocate(self.blocks)
         self._begin()
         return 0
 
@@ -200,9 +200,9 @@ cdef class BlockList(Collection):
                    size_t text_bytes) except -1:
         """Replace a block by members of another one or itself, with room for more."""
         cdef RankedBlock *block = &self.blocks[number]
-        # All that the C library would allocate anyway.
-        cdef size_t size = allocated(block_size(room, text_bytes)) - 8
-        cdef char *copy = <char *>malloc(size)
+        # All that would be allocated anyway.
+        cdef size_t size = allocated(block_size(room, text_bytes))
+        cdef char *copy = <char *>allocate(size)
         if copy == NULL:
             raise MemoryError
         begin_block(copy, room)
@@ -220,7 +220,7 @@ cdef class BlockList(Collection):
     cdef void _free_block(self, RankedBlock *block) noexcept:
         if block.room:
             self.used_bytes -= allocated(block.room)
-            free(block.at)
+            deallocate(block.at)
         block.room = 0
 
     cdef inline int _own(self) except -1:
@@ -257,11 +257,11 @@ cdef class BlockList(Collection):
                 text = text_in(block, index)
                 self.used_bytes -= allocated(text.size)
                 self.long_count -= 1
-                free(<char *>text.at)
+                deallocate(<char *>text.at)
 
     cdef char *_keep_text(self, const char *at, size_t size) except NULL:
         """Copy a long text, which the block will refer to."""
-        cdef char *copy = <char *>malloc(size)
+        cdef char *copy = <char *>allocate(size)
         if copy == NULL:
             raise MemoryError
         memcpy(copy, at, size)
@@ -278,8 +278,8 @@ cdef class BlockList(Collection):
         for index in range(count):
             size += sizeof(Word) if members[index].text.size > SHORT_MAX else (
                 members[index].text.size)
-        size = allocated(block_size(count, size)) - 8
-        block.at = <char *>malloc(size)
+        size = allocated(block_size(count, size))
+        block.at = <char *>allocate(size)
         if block.at == NULL:
             block.at = <char *>NO_MEMBERS
             raise MemoryError
@@ -297,6 +297,37 @@ cdef class BlockList(Collection):
                 insert_member(block.at, index, members[index].score,
                               <unsigned char>members[index].hash, text.at, text.size, 0)
         return 0
+
+    # --- moving -----------------------------------------------------------------------------------
+
+    cdef int move_blocks(self, Tour *tour) except -1:
+        cdef uint32_t number
+        if not self.group_count:
+            self._move_block(&self.single, tour)
+            return 0
+        self.blocks = <RankedBlock *>relocated(self.blocks, tour)
+        self.groups = <BlockGroup **>relocated(self.groups, tour)
+        for number in range(resume(tour, self.block_count), self.block_count):
+            if not may_visit(tour):
+                return 0
+            self._move_block(&self.blocks[number], tour)
+        for number in range(resume(tour, self.group_count), self.group_count):
+            if not may_visit(tour):
+                return 0
+            self.groups[number] = <BlockGroup *>relocated(self.groups[number], tour)
+        move_index(&self.index, tour)
+        return 0
+
+    cdef void _move_block(self, RankedBlock *block, Tour *tour) noexcept:
+        cdef Word text
+        cdef int index
+        block.at = <char *>relocated(block.at, tour)
+        for index in range(count_in(block.at) if self.long_count else 0):
+            if end_at(block.at, index) & IS_LONG:
+                text = text_in(block.at, index)
+                text.at = <char *>relocated(<char *>text.at, tour)
+                memcpy(texts_in(block.at) + place_in(block.at, index), &text, sizeof(Word))
+            tour.work -= 1
 
     # --- copying ----------------------------------------------------------------------------------
 
@@ -329,7 +360,7 @@ cdef class BlockList(Collection):
         for index in range(count_in(block)):
             if end_at(block, index) & IS_LONG:
                 text = text_in(block, index)
-                copy = <char *>malloc(text.size)
+                copy = <char *>allocate(text.size)
                 if copy == NULL:
                     is_whole = False
                 else:
@@ -343,11 +374,12 @@ cdef class BlockList(Collection):
         """Copy the groups and the index, with empty blocks."""
         cdef uint32_t number
         cdef int32_t place
-        cdef RankedBlock *blocks = <RankedBlock *>malloc(self.block_room * sizeof(RankedBlock))
-        cdef BlockGroup **groups = <BlockGroup **>calloc(self.group_room, sizeof(BlockGroup *))
+        cdef RankedBlock *blocks = <RankedBlock *>allocate(self.block_room * sizeof(RankedBlock))
+        cdef BlockGroup **groups = <BlockGroup **>allocate_zeros(
+            self.group_room * sizeof(BlockGroup *))
         if blocks == NULL or groups == NULL:
-            free(blocks)
-            free(groups)
+            deallocate(blocks)
+            deallocate(groups)
             raise MemoryError
         for number in range(self.block_count):
             blocks[number] = self.blocks[number]
@@ -360,7 +392,7 @@ cdef class BlockList(Collection):
                              + allocated(self.group_room * sizeof(BlockGroup *))
                              + self.group_count * allocated(sizeof(BlockGroup)))
         for place in range(self.group_count):
-            groups[place] = <BlockGroup *>malloc(sizeof(BlockGroup))
+            groups[place] = <BlockGroup *>allocate(sizeof(BlockGroup))
             if groups[place] == NULL:
                 raise MemoryError
             groups[place][0] = self.groups[place][0]
@@ -377,13 +409,13 @@ cdef class BlockList(Collection):
         if group.count < GROUP_MAX:
             return 0
         if self.group_count == self.group_room:
-            groups = <BlockGroup **>realloc(self.groups, room * sizeof(BlockGroup *))
+            groups = <BlockGroup **>reallocate(self.groups, room * sizeof(BlockGroup *))
             if groups == NULL:
                 raise MemoryError
             self.used_bytes += (allocated(room * sizeof(BlockGroup *))
                                 - allocated(self.group_room * sizeof(BlockGroup *)))
             self.groups, self.group_room = groups, room
-        more = <BlockGroup *>malloc(sizeof(BlockGroup))
+        more = <BlockGroup *>allocate(sizeof(BlockGroup))
         if more == NULL:
             raise MemoryError
         self.used_bytes += allocated(sizeof(BlockGroup))
@@ -428,7 +460,7 @@ cdef class BlockList(Collection):
         self._cut_slots(group, slot, slot + 1)
         if not group.count:
             self.used_bytes -= allocated(sizeof(BlockGroup))
-            free(group)
+            deallocate(group)
             self.group_count -= 1
             memmove(&self.groups[place], &self.groups[place + 1],
                     (self.group_count - place) * sizeof(BlockGroup *))
@@ -445,7 +477,7 @@ cdef class BlockList(Collection):
             self.free_number = self.blocks[number - 1].next
             return number - 1
         if self.block_count == self.block_room:
-            blocks = <RankedBlock *>realloc(self.blocks, room * sizeof(RankedBlock))
+            blocks = <RankedBlock *>reallocate(self.blocks, room * sizeof(RankedBlock))
             if blocks == NULL:
                 raise MemoryError
             self.used_bytes += (allocated(room * sizeof(RankedBlock))

@@ -67,7 +67,7 @@ cdef inline size_t table_bytes(uint32_t room) noexcept:
 
 
 cdef MemberTable *new_table(uint32_t room, uint32_t depth) noexcept:
-    cdef MemberTable *table = <MemberTable *>calloc(1, table_bytes(room))
+    cdef MemberTable *table = <MemberTable *>allocate_zeros(table_bytes(room))
     if table != NULL:
         table.room, table.depth = room, depth
     return table
@@ -131,18 +131,18 @@ cdef int enlarge_table(MemberIndex *index, uint64_t word, int64_t *used_bytes) e
             add_word(table, words[place])
     set_tables(index, word >> 1 >> (63 - old.depth) << shift, <uint64_t>1 << shift, table)
     used_bytes[0] += allocated(table_bytes(table.room)) - allocated(table_bytes(old.room))
-    free(old)
+    deallocate(old)
     return 0
 
 
 cdef int double_tables(MemberIndex *index, int64_t *used_bytes) except -1:
     cdef uint64_t count = <uint64_t>1 << index.depth, number
-    cdef Entrance *tables = <Entrance *>malloc(2 * count * sizeof(Entrance))
+    cdef Entrance *tables = <Entrance *>allocate(2 * count * sizeof(Entrance))
     if tables == NULL:
         raise MemoryError
     for number in range(count):
         tables[2 * number] = tables[2 * number + 1] = index.tables[number]
-    free(index.tables)
+    deallocate(index.tables)
     used_bytes[0] += allocated(2 * count * sizeof(Entrance)) - allocated(count * sizeof(Entrance))
     index.tables = tables
     index.depth += 1
@@ -165,8 +165,8 @@ cdef int split_table(MemberIndex *index, uint64_t word, int64_t *used_bytes) exc
     for place in range(2):
         halves[place] = new_table(counts[place] + counts[place] // 2 + 8, old.depth + 1)
     if halves[0] == NULL or halves[1] == NULL:
-        free(halves[0])
-        free(halves[1])
+        deallocate(halves[0])
+        deallocate(halves[1])
         raise MemoryError
     for place in range(old.room):
         if words[place]:
@@ -177,7 +177,7 @@ cdef int split_table(MemberIndex *index, uint64_t word, int64_t *used_bytes) exc
         set_tables(index, first + (<uint64_t>place << shift), <uint64_t>1 << shift, halves[place])
         used_bytes[0] += allocated(table_bytes(halves[place].room))
     used_bytes[0] -= allocated(table_bytes(old.room))
-    free(old)
+    deallocate(old)
     return 0
 
 
@@ -203,19 +203,32 @@ cdef void free_index(MemberIndex *index, int64_t *used_bytes) noexcept:
         table = index.tables[number].table
         number += <uint64_t>1 << (index.depth - table.depth)
         used_bytes[0] -= allocated(table_bytes(table.room))
-        free(table)
+        deallocate(table)
     used_bytes[0] -= allocated(sizeof(Entrance) << index.depth)
-    free(index.tables)
+    deallocate(index.tables)
     index.tables, index.depth = NULL, 0
+
+
+cdef void move_index(MemberIndex *index, Tour *tour) noexcept:
+    cdef uint64_t count = <uint64_t>1 << index.depth, number, shared
+    cdef MemberTable *table
+    index.tables = <Entrance *>relocated(index.tables, tour)
+    for number in range(resume(tour, count), count):
+        if not may_visit(tour):
+            return
+        table = <MemberTable *>relocated(index.tables[number].table, tour)
+        if table != index.tables[number].table:
+            shared = <uint64_t>1 << (index.depth - table.depth)
+            set_tables(index, number & ~(shared - 1), shared, table)
 
 
 cdef int begin_index(MemberIndex *index, int64_t *used_bytes) except -1:
     """Make an empty index."""
     cdef MemberTable *table = new_table(2 * TABLE_WORDS, 0)
-    index.tables, index.depth = <Entrance *>malloc(sizeof(Entrance)), 0
+    index.tables, index.depth = <Entrance *>allocate(sizeof(Entrance)), 0
     if index.tables == NULL or table == NULL:
-        free(index.tables)
-        free(table)
+        deallocate(index.tables)
+        deallocate(table)
         index.tables = NULL
         raise MemoryError
     set_tables(index, 0, 1, table)
@@ -228,7 +241,7 @@ cdef int copy_index(MemberIndex *index, MemberIndex *copy, int64_t *used_bytes) 
     cdef uint64_t number = 0, count
     cdef MemberTable *table
     cdef MemberTable *other
-    copy.tables = <Entrance *>malloc(sizeof(Entrance) << index.depth)
+    copy.tables = <Entrance *>allocate(sizeof(Entrance) << index.depth)
     if copy.tables == NULL:
         raise MemoryError
     used_bytes[0] += allocated(sizeof(Entrance) << index.depth)
@@ -236,7 +249,7 @@ cdef int copy_index(MemberIndex *index, MemberIndex *copy, int64_t *used_bytes) 
     while number < <uint64_t>1 << index.depth:
         table, count = index.tables[number].table, 1
         count <<= index.depth - table.depth
-        other = <MemberTable *>malloc(table_bytes(table.room))
+        other = <MemberTable *>allocate(table_bytes(table.room))
         if other == NULL:
             break
         memcpy(other, table, table_bytes(table.room))
@@ -248,7 +261,7 @@ cdef int copy_index(MemberIndex *index, MemberIndex *copy, int64_t *used_bytes) 
     while number:
         table = copy.tables[number - 1].table
         number -= <uint64_t>1 << (index.depth - table.depth)
-        free(table)
-    free(copy.tables)
+        deallocate(table)
+    deallocate(copy.tables)
     copy.tables = NULL
     raise MemoryError

@@ -145,13 +145,13 @@ cdef class ScoreOrder(BlockList):
         cdef BlockGroup *group
         cdef int index
         begin_index(&self.index, &self.used_bytes)
-        blocks = <RankedBlock *>malloc(4 * sizeof(RankedBlock))
-        groups = <BlockGroup **>malloc(4 * sizeof(BlockGroup *))
-        group = <BlockGroup *>malloc(sizeof(BlockGroup))
+        blocks = <RankedBlock *>allocate(4 * sizeof(RankedBlock))
+        groups = <BlockGroup **>allocate(4 * sizeof(BlockGroup *))
+        group = <BlockGroup *>allocate(sizeof(BlockGroup))
         if blocks == NULL or groups == NULL or group == NULL:
-            free(blocks)
-            free(groups)
-            free(group)
+            deallocate(blocks)
+            deallocate(groups)
+            deallocate(group)
             free_index(&self.index, &self.used_bytes)
             raise MemoryError
         blocks[0], groups[0] = self.single, group
@@ -310,9 +310,9 @@ cdef class ScoreOrder(BlockList):
         """Make the only block that is left a single one, without an index."""
         self.single = self.blocks[self.groups[0].numbers[0]]
         self.used_bytes -= self._list_bytes()
-        free(self.groups[0])
-        free(self.groups)
-        free(self.blocks)
+        deallocate(self.groups[0])
+        deallocate(self.groups)
+        deallocate(self.blocks)
         free_index(&self.index, &self.used_bytes)
         self.groups, self.group_count, self.group_room = NULL, 0, 0
         self.blocks, self.block_count, self.block_room, self.free_number = &self.single, 1, 1, 0

@@ -67,6 +67,10 @@ cdef class HashValue(Members):
     cdef bint pack(self, Buffer *text) except -1:
         return self._pack(text, PACKED_TIMED if self.volatile_count else 0)
 
+    cdef int move_blocks(self, Tour *tour) except -1:
+        self.deadlines = <Deadline *>relocated(self.deadlines, tour)
+        return Members.move_blocks(self, tour)
+
     # --- for commands -----------------------------------------------------------------------------
 
     cdef inline bint _sees(self, Word field, Member *member) noexcept:
@@ -157,7 +161,7 @@ cdef class HashValue(Members):
 
     cdef void _forget_deadlines(self) noexcept:
         self.used_bytes -= self.deadline_room * sizeof(Deadline)
-        free(self.deadlines)
+        deallocate(self.deadlines)
         self.deadlines, self.deadline_count, self.deadline_room = NULL, 0, 0
 
     cdef int _note_deadline(self, Deadline deadline) except -1:
@@ -167,7 +171,7 @@ cdef class HashValue(Members):
         if self.deadline_count > 2 * self.volatile_count + 64:
             self._sift_deadlines()
         if self.deadline_count == self.deadline_room:
-            deadlines = <Deadline *>realloc(self.deadlines, room * sizeof(Deadline))
+            deadlines = <Deadline *>reallocate(self.deadlines, room * sizeof(Deadline))
             if deadlines == NULL:
                 raise MemoryError
             self.used_bytes += (room - self.deadline_room) * sizeof(Deadline)

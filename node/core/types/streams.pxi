@@ -76,6 +76,19 @@ cdef class StreamValue(Collection):
             self.groups = {}
         return 0
 
+    cdef int move_blocks(self, Tour *tour) except -1:
+        cdef ConsumerGroup group
+        cdef Consumer consumer
+        move_row(&self.nodes, tour)
+        for group in self.groups.values():
+            move_row(&group.pending, tour)
+            move_row(&group.nobody.ids, tour)
+            for consumer in group.consumers.values():
+                move_row(&consumer.ids, tour)
+                if tour.is_cut:
+                    return 0
+        return 0
+
     # --- adding ---
 
     cdef bint is_full(self, IdBlock *block, size_t more) noexcept:

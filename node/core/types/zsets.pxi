@@ -53,7 +53,7 @@ cdef class ZSetValue(ScoreOrder):
             return False
         count = count_in(block)
         size = block_size(count, place_in(block, count))
-        if size > STRING_MAX:
+        if size > EDITED_MAX:
             return False
         reserve(text, size)
         begin_block(text.at + text.size, count)

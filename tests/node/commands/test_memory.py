@@ -11,7 +11,7 @@ def test_usage_grows_with_key_value_and_lifetime(node: MemoryNode) -> None:
     node.call("SET", "a", "x")
     small = node.call("MEMORY", "USAGE", "a")
     assert 20 < small < 200
-    node.call("SET", "a", b"x" * 1000)
+    node.call("SET", "a", b"x" * 1008)  # The expiry time will not fit into the same allocation.
     assert 950 < node.call("MEMORY", "USAGE", "a") - small < 1010
     plain = node.call("MEMORY", "USAGE", "a")
     node.call("EXPIRE", "a", 100)
@@ -101,5 +101,8 @@ def test_an_idle_node_does_not_look_fragmented(monkeypatch: pytest.MonkeyPatch) 
     monkeypatch.setattr(node.machine.process, "startup_bytes", 20_000_000)
     monkeypatch.setattr(node.machine.process, "resident_bytes", lambda: 22_000_000)
     lines = info(node, "memory")
-    assert lines["mem_fragmentation_ratio"] == lines["allocator_frag_ratio"] == "1.10"
+    assert lines["mem_fragmentation_ratio"] == "1.10"
+    parts = ("allocator_frag", "allocator_rss", "rss_overhead")
+    total = sum(int(lines[f"{name}_bytes"]) for name in parts)
+    assert total == int(lines["mem_fragmentation_bytes"])
     assert 1_900_000 < int(lines["mem_fragmentation_bytes"]) < 2_000_000

@@ -1,7 +1,7 @@
 """A node with the compiled loop and one with the plain loop answer everything in the same way.
 
 Both get the same random requests, some of them damaged, cut anywhere. Replies, data, propagated
-commands and statistics must be equal.
+commands and statistics must be equal, although the first node keeps moving all its data.
 """
 
 from hashlib import sha1
@@ -224,6 +224,8 @@ def test_both_loops_do_the_same(seed: int, number: int, monkeypatch: pytest.Monk
                 break  # Nobody would read this.
             replies = [_answer(client, piece) for client in clients]
             assert replies[0] == replies[1], piece
+            for database in nodes[0].machine.keyspace.existing():
+                database.move_out(1 << 40, True)
         if clients[0].session.close_after_reply:
             clients = [node.connect() for node in nodes]
         clients[0].session.turn_bytes = rng.choice((20, 400, 1 << 20))

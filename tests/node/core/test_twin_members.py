@@ -64,6 +64,15 @@ def _text(random: Random, names: int) -> bytes:
     return b"name:%d" % random.randrange(names)
 
 
+_STORE = compiled.Store(compiled.ClockBase(), compiled.EffectsBase(), compiled.MemoryBudget())
+
+
+def _moved() -> Any:
+    """The collection in `_STORE`, after some of its blocks were moved; nobody else may hold it."""
+    _STORE.move_out(300, True)
+    return _STORE.stored(b"key")
+
+
 def _scan_both(random: Random, one: Any, other: Any) -> None:
     """A scan that changes over to the other core now and then, as after a failover."""
     node, cursor, seen = MemoryNode(), 0, []
@@ -87,7 +96,10 @@ def test_hashes(round_number: int, seed: int) -> None:
     names = random.choice((5, 30, 300, 3000))
     lifetimes = random.choice((0, 0.05, 0.3))
     growth, now_ms = 0.5, 0
+    _STORE.set(b"key", one)
     for step in range(random.choice((50, 500, 6000))):
+        del one
+        one = _moved()
         if step % 500 == 0:
             growth = random.random()
         field, text = _text(random, names), _text(random, names)
@@ -130,7 +142,10 @@ def test_sets(round_number: int, seed: int) -> None:
     factor = random.choice((1, 1000, 10**7, 10**15))
     share_of_numbers = random.choice((0, 0.995, 1))
     growth = 0.5
+    _STORE.set(b"key", one)
     for step in range(random.choice((50, 500, 6000))):
+        del one
+        one = _moved()
         if step % 500 == 0:
             growth = random.random()
         if random.random() < share_of_numbers:

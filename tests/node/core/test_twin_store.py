@@ -19,7 +19,7 @@ _CALLS = """
     put put delete remove changed expiry set_expiry set_expiry set_expiry persist key_count holds
     keys_in_slot idle_s frequency set_access_stats take_slots measure remeasure set_access_metric
 """
-_TEXTS = (b"", b"1", b"12345678", b"x" * 40, b"y" * 300, b"z" * 20_000)
+_TEXTS = (b"", b"1", b"12345678", b"x" * 40, b"y" * 300, b"z" * 20_000, b"w" * 70_000)
 
 
 class _Recording:
@@ -127,6 +127,7 @@ def test_both_stores_do_the_same(seed: int, number: int) -> None:
         ]
         assert results[0] == results[1], (name, arguments)
         assert stores[0].heard == stores[1].heard, (name, arguments)
+        stores[1].move_out(1 << 40, True)
         if rng.random() < 0.05:
             for store in stores:
                 store.clock.now_ms += 60

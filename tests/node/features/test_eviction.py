@@ -95,7 +95,7 @@ def fill(node: MemoryNode, policy: str, count: int, tag: str = "") -> set[int]:
     """
     node.call("CONFIG", "SET", "maxmemory-policy", policy)
     for number in range(count):
-        node.call("SET", f"{tag}{number}", "x", "EX", 100_000 - 3 * number)
+        node.call("SET", f"{tag}{number}", "x" * 16, "EX", 100_000 - 3 * number)
         node.advance(1000)
     for _ in range(5):
         for number in range(count // 10):

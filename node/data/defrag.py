@@ -1,0 +1,139 @@
+"""Defragmentation: empties pages that have many holes, and gives empty ones back to the system.
+
+A round marks pages, and then each database moves its keys and blocks out of them; see
+`core/store/pages.pxi`. The nodes of one process share the pages, and each moves only its own data,
+so a node also takes part in the rounds that others have begun.
+"""
+
+from collections.abc import Callable, Iterator
+from typing import Final
+
+from ..core import PageUse, mark_pages, page_use, release_page
+from .chores import STEP_NS, Chores
+from .database import Database
+from .keyspace import Keyspace
+
+#: A round visits all keys, so it begins only if it frees this part of the pages, and these bytes.
+_WORTHWHILE_PART: Final = 64
+_WORTHWHILE_BYTES: Final = 512 * 1024
+#: If this part of `maxmemory` is in pages that could be freed, that comes before any eviction.
+_URGENT_PART: Final = 32
+#: A lower `maxmemory` counts bytes, because a few pages cannot be shared among all sizes.
+_PAGES_COUNT_FROM_BYTES: Final = 32 * 1024 * 1024
+#: Empty pages go back to the system after this time. A few stay for the next writes.
+_SPARE_MS: Final = 1000
+_SPARE_BYTES: Final = 1024 * 1024
+#: What was in use during a round stays in its marked page, and is tried again after this time.
+_RETRY_MS: Final = 3000
+#: The work between two looks at the timer: about 50 microseconds of each kind.
+_MARKED_AT_ONCE: Final = 1024
+_MOVING_WORK: Final = 8192
+
+
+class Defrag:
+    """The chore "defrag" of one node."""
+
+    def __init__(self, keyspace: Keyspace, chores: Chores, timer: Callable[[], int]) -> None:
+        self._keyspace = keyspace
+        self._clock, self._timer = keyspace.clock, timer
+        self._round: Iterator[None] | None = None
+        #: `PageUse.marks` at the start of the last tour of the keys, and when that ended.
+        self._marks = page_use().marks
+        self._ended_ms = self._clock.monotonic_ms
+        #: When there were last only a few empty pages.
+        self._few_spares_ms = self._clock.monotonic_ms
+        self._is_alone = False
+        #: The pieces that this node has moved.
+        self.moves = 0
+        self._chore = chores.add("defrag", self._step, self._backlog, high_backlog=1)
+
+    @property
+    def is_running(self) -> bool:
+        """Whether a round has begun."""
+        return self._round is not None
+
+    def claim_pages(self) -> None:
+        """This is the only node of its process, so its limit counts all of the pages."""
+        self._is_alone = True
+
+    def reset_counts(self) -> None:
+        """CONFIG RESETSTAT."""
+        self.moves = 0
+
+    def apply_limit(self, limit_bytes: int) -> int:
+        """Adapt to `maxmemory`; returns what counts for it besides the keys: the rest of pages."""
+        use, budget = page_use(), self._keyspace.budget
+        allowed = max(2 * _WORTHWHILE_BYTES, (limit_bytes or use.held) // _URGENT_PART)
+        self._chore.high_backlog = allowed
+        if limit_bytes < _PAGES_COUNT_FROM_BYTES:
+            budget.unused_max_bytes = 1 << 62
+            return 0
+        budget.unused_max_bytes = use.wasted + allowed
+        return use.wasted if self._is_alone else 0
+
+    def catch_up(self) -> None:
+        """Call this before evicting: it does a step if the chore is too far behind."""
+        budget, timer = self._keyspace.budget, self._timer
+        if not budget.is_fragmented:
+            return
+        ends_ns = timer() + STEP_NS
+        while page_use().spare > _SPARE_BYTES:
+            release_page()
+            if not budget.is_fragmented or timer() >= ends_ns:
+                return
+        if self._step(lambda: timer() >= ends_ns):
+            self._chore.wake()
+        else:
+            # This node can do nothing about the rest, so commands must not keep asking.
+            use = page_use()
+            unused = use.held - use.live + min(use.spare, _SPARE_BYTES)
+            budget.unused_max_bytes = max(budget.unused_max_bytes, unused + _WORTHWHILE_BYTES)
+
+    def _backlog(self) -> int:
+        """The bytes that can be freed now."""
+        use = page_use()
+        is_due = self._round is not None or self._is_due(use)
+        return self._old_spares(use) + (use.reclaimable + use.marked if is_due else 0)
+
+    def _is_due(self, use: PageUse) -> bool:
+        enough = max(_WORTHWHILE_BYTES, use.held // _WORTHWHILE_PART)
+        may_retry = self._clock.monotonic_ms >= self._ended_ms + _RETRY_MS
+        return use.reclaimable >= enough or (
+            use.marked >= enough and (use.marks != self._marks or may_retry)
+        )
+
+    def _old_spares(self, use: PageUse) -> int:
+        if use.spare <= _SPARE_BYTES:
+            self._few_spares_ms = self._clock.monotonic_ms
+        is_old = self._clock.monotonic_ms >= self._few_spares_ms + _SPARE_MS
+        return use.spare - _SPARE_BYTES if is_old else 0
+
+    def _step(self, is_time_up: Callable[[], bool]) -> bool:
+        while self._old_spares(page_use()) and release_page():
+            if is_time_up():
+                return True
+        if self._round is None:
+            if not self._is_due(page_use()):
+                return False
+            self._round = self._run_round()
+        for _ in self._round:
+            if is_time_up():
+                return True
+        self._round = None
+        return self._is_due(page_use())
+
+    def _run_round(self) -> Iterator[None]:
+        start = 0
+        while start := mark_pages(start, _MARKED_AT_ONCE):
+            yield
+        self._marks = page_use().marks
+        for database in (*self._keyspace.existing(), *self._keyspace.staged):
+            while self._move(database):
+                yield
+        self._ended_ms = self._clock.monotonic_ms
+
+    def _move(self, database: Database) -> bool:
+        before = page_use().moves
+        has_more = database.move_out(_MOVING_WORK)
+        self.moves += page_use().moves - before
+        return has_more
