@@ -41,6 +41,10 @@ class Config:
     require_full_coverage: bool = True
     #: Whether a primary that restarts with less data than a replica is replaced by it.
     refuse_empty_primary: bool = True
+    #: Whether a node whose port refuses connections is suspected at once; see `refusal`.
+    suspect_on_refusal: bool = True
+    #: Whether the others are to wait for the whole timeout even so, if it is this node.
+    prefers_restart: bool = False
     #: The longest time between two pings to the same node; 0 chooses it automatically.
     ping_interval_ms: int = 0
 

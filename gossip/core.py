@@ -27,6 +27,7 @@ from . import (
     messages,
     outputs,
     reasons,
+    refusal,
     replica_migration,
     roles,
     voting,
@@ -386,7 +387,7 @@ def _on_wall_clock(turn: GossipTurn, event: inputs.WallClockChanged) -> None:
 _ON_INPUT: Final[dict[type, Callable[..., None]]] = {
     inputs.LinkAccepted: links.on_accepted,
     inputs.LinkEstablished: links.on_established,
-    inputs.LinkFailed: links.on_failed,
+    inputs.LinkFailed: refusal.on_failed,
     inputs.LinkClosed: links.on_closed,
     inputs.DataSeen: links.on_data,
     inputs.MessageReceived: _on_message,

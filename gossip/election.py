@@ -10,6 +10,8 @@
 * It waits for votes for max(2T, 2 s), and tries again max(4T, 4 s) after the last attempt. If
   another shard's election has overtaken its epoch, or has split the votes of the same epoch, it
   tries again at once in a new epoch, but gives a sibling that asked first the time to win.
+* Before the node timeout is over (see `refusal`), only a replica that was following its primary
+  stands. Any other one lacks writes that the primary may still bring back.
 * A replica that is still loading its primary's data does not stand, and does not accept a victory:
   it would become the primary of half the data.
 * The new epoch is on disk before the request is sent, and the victory before it is announced.
@@ -21,10 +23,10 @@
 
 from typing import Final
 
-from . import events, open_slots, reasons
+from . import events, failure, open_slots, reasons
 from .attempts import end_election, timeout_ms
 from .epochs import greatest, spend_vote
-from .messages import Fail, FailoverAuthAck, FailoverAuthRequest, MessageFlag, NodeFlag
+from .messages import FailoverAuthAck, FailoverAuthRequest, MessageFlag, NodeFlag
 from .packets import broadcast_pong, send_pong
 from .roles import become_primary
 from .state import Node
@@ -39,6 +41,8 @@ SHARD_STEP_MS: Final = 100
 SIBLING_STEPS: Final = 5
 NO_DATA_DELAY_MS: Final = 500
 MAX_EARLY_RETRIES: Final = 20
+#: A replica was following its primary if it received data at most this long before the FAIL.
+FOLLOWING_MS: Final = 1_000
 
 
 def on_tick(turn: GossipTurn) -> None:
@@ -100,6 +104,8 @@ def _maybe_not_started(turn: GossipTurn, primary: Node) -> reasons.NotStarted | 
         limit_ms += config.node_timeout_ms * (config.replica_validity_factor + 1)
         if silence_ms is None or silence_ms > limit_ms:
             return reasons.NotStarted.DATA_TOO_OLD
+    if primary.is_early and not primary.lacks_data and is_behind(turn, primary):
+        return reasons.NotStarted.BEHIND
     if lacks_data(turn, primary):
         return reasons.NotStarted.NO_DATA
     if not state.has_quorum:
@@ -109,10 +115,22 @@ def _maybe_not_started(turn: GossipTurn, primary: Node) -> reasons.NotStarted | 
     return None
 
 
+def is_behind(turn: GossipTurn, primary: Node) -> bool:
+    """Whether this replica is known to lack writes, and had lost its primary before that failed."""
+    silence_ms = turn.local.primary_silence_ms()
+    if silence_ms is None:
+        return True
+    failed_ms = turn.now - (primary.failed_at or turn.now)
+    return turn.local.offset() < primary.offset and silence_ms > failed_ms + FOLLOWING_MS
+
+
 def lacks_data(turn: GossipTurn, primary: Node) -> bool:
-    """Whether this replica is empty while a sibling has data."""
-    is_empty = turn.local.offset() == 0
-    return is_empty and any(sibling.offset > 0 for sibling in live_siblings(turn, primary))
+    """Whether this replica is empty while a sibling has data, even one that may be restarting."""
+    return turn.local.offset() == 0 and any(
+        node.offset > 0 and not node.has_timed_out and not node.flags & NodeFlag.NOFAILOVER
+        for node in turn.state.replicas_of(primary)
+        if node is not turn.state.myself
+    )
 
 
 def live_siblings(turn: GossipTurn, primary: Node) -> list[Node]:
@@ -215,7 +233,7 @@ def _ask_for_votes(turn: GossipTurn, election: Election, primary: Node) -> None:
     is_forced = state.manual is not None or primary.lacks_data
     flags = MessageFlag.FORCEACK if is_forced else MessageFlag.NONE
     if primary.is_found_failed:
-        turn.broadcast(Fail(turn.header(), primary.node_id))
+        failure.announce(turn, primary)
     turn.broadcast(FailoverAuthRequest(turn.header(flags)))
     turn.emit(events.VotesAsked(election.epoch))
 

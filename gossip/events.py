@@ -109,8 +109,15 @@ class MessageDropped:
 
 
 @frozen
+class NodeRefuses:
+    """A member's port refuses connections, so it is about to be suspected before the timeout."""
+
+    node_id: NodeId
+
+
+@frozen
 class NodeSuspected:
-    """PFAIL: a member has not answered in time."""
+    """PFAIL: a member has not answered in time, or refuses connections."""
 
     node_id: NodeId
 
@@ -396,6 +403,7 @@ Event: TypeAlias = (
     | OwnAddressLearned
     | LinkDropped
     | MessageDropped
+    | NodeRefuses
     | NodeSuspected
     | NodeReported
     | ReportWithdrawn

@@ -3,6 +3,8 @@
 * PFAIL is this node's own suspicion: a ping was not answered, and no data arrived, for longer than
   the timeout. Data that a node sends unasked while it considers the cluster down does not count,
   because that node may not receive any packets.
+* A node whose port refuses connections is suspected *early* (see `refusal`). An early PFAIL or FAIL
+  ends with an answer. If none comes within the timeout, it becomes an ordinary PFAIL.
 * FAIL requires PFAIL and reports from a majority of the voters, none older than twice the timeout
   (this node counts if it is a voter), or a FAIL message. All nodes are told at once.
 * A FAIL that is known only from nodes.conf is not evidence: without an answer in time it becomes
@@ -14,14 +16,16 @@
   then ends only if it still owns them. The FAIL of other nodes ends with an answer, or when they
   announce that they have won slots.
 
-    ok --timeout--> PFAIL --majority, or FAIL message--> FAIL
-    ok <--answer--- PFAIL            ok <--answer (owners: after 2T)--- FAIL
+    ok --timeout, refusal--> PFAIL --majority, or FAIL message--> FAIL
+    ok <--answer------------ PFAIL <--timeout, if early---------- FAIL
+    ok <--answer (owners: after 2T, unless early)---------------- FAIL
 """
 
 from typing import Final
 
 from . import events, lost_data, reasons
-from .messages import Fail, NodeFlag
+from .attempts import end_election
+from .messages import Fail, MessageFlag, NodeFlag
 from .packets import send_ping
 from .state import FAILING, Node
 from .turn import GossipTurn
@@ -36,8 +40,17 @@ READING_MS: Final = 200
 
 def on_tick(turn: GossipTurn) -> None:
     """Suspect the nodes whose answers are overdue, and tell the voters."""
-    suspects = [node for node in turn.state.waiting if _is_overdue(turn, node)]
+    suspect(turn, [node for node in turn.state.waiting if is_overdue(turn, node)], is_early=False)
+    # The quorum may have become smaller, so check all suspects again now and then.
+    if turn.state.ticks % 10 == 0:
+        for node in list(turn.state.waiting):
+            fail_if_quorum(turn, node)
+
+
+def suspect(turn: GossipTurn, suspects: list[Node], *, is_early: bool) -> None:
+    """Flag nodes as PFAIL, and tell the voters."""
     for node in suspects:
+        _set_early(turn, node, is_early=is_early)
         turn.state.flag(node, NodeFlag.PFAIL, instead_of=NodeFlag.FAIL)
         turn.emit(events.NodeSuspected(node.node_id))
         turn.changed()
@@ -46,10 +59,15 @@ def on_tick(turn: GossipTurn) -> None:
     if suspects and turn.state.is_voter(turn.state.myself):
         for voter in collectors(turn):
             send_ping(turn, voter)
-    # The quorum may have become smaller, so check all suspects again now and then.
-    if turn.state.ticks % 10 == 0:
-        for node in list(turn.state.waiting):
-            fail_if_quorum(turn, node)
+
+
+def _set_early(turn: GossipTurn, node: Node, *, is_early: bool) -> None:
+    """An early election that got too few votes must not delay the one that is due now."""
+    state = turn.state
+    is_ours = node.node_id == state.myself.replica_of and state.manual is None
+    if is_ours and node.is_early and not is_early:
+        end_election(turn, reasons.ElectionEnd.TIMED_OUT)
+    node.is_early = is_early
 
 
 def collectors(turn: GossipTurn) -> list[Node]:
@@ -65,7 +83,10 @@ def collectors(turn: GossipTurn) -> list[Node]:
     return sorted(voters, key=lambda voter: voter.node_id)[:MAX_COLLECTORS]
 
 
-def _is_overdue(turn: GossipTurn, node: Node) -> bool:
+def is_overdue(turn: GossipTurn, node: Node) -> bool:
+    """Whether the timeout of a node has just run out."""
+    if node.is_early:
+        return is_silent(turn, node)
     if node.ping_sent_at is None or node.flags & (NodeFlag.PFAIL | NodeFlag.HANDSHAKE):
         return False
     return not node.is_found_failed and is_silent(turn, node)
@@ -126,6 +147,18 @@ def on_report(turn: GossipTurn, node: Node, reporter: Node, *, is_failing: bool)
         turn.emit(events.ReportWithdrawn(node.node_id, reporter.node_id))
 
 
+def tell_latecomer(turn: GossipTurn, node: Node, reporter: Node) -> None:
+    """Repeat a FAIL for a member that only suspects the node, long after all others have agreed.
+
+    Gossip does not mention failed nodes without slots, so that member would never find a majority.
+    If it is a primary that has restarted, it would wait for its dead replica for ever.
+    """
+    if node.mask or node.failed_at is None or node.is_early or not is_silent(turn, node):
+        return
+    if turn.now - node.failed_at > turn.config.node_timeout_ms // 2:
+        turn.send_to(reporter, Fail(turn.header(), node.node_id))
+
+
 def is_reported(turn: GossipTurn, node: Node) -> bool:
     """Whether there are valid failure reports about a node; removes those that are too old."""
     reports = turn.state.reports.get(node)
@@ -148,14 +181,20 @@ def count_reports(turn: GossipTurn, node: Node) -> int:
 
 
 def fail_if_quorum(turn: GossipTurn, node: Node) -> None:
-    """GossipTurn PFAIL into FAIL if a majority of the voters agrees."""
+    """Turn PFAIL into FAIL if a majority of the voters agrees."""
     if not node.is_suspected:
         return
     state = turn.state
     if count_reports(turn, node) + state.is_voter(state.myself) < state.quorum:
         return
     mark_failed(turn, node, reasons.Via.QUORUM)
-    turn.broadcast(Fail(turn.header(), node.node_id))
+    announce(turn, node)
+
+
+def announce(turn: GossipTurn, node: Node) -> None:
+    """Tell all members that a node has failed."""
+    flags = MessageFlag.ON_REFUSAL if node.is_early else MessageFlag.NONE
+    turn.broadcast(Fail(turn.header(flags), node.node_id))
 
 
 def mark_failed(turn: GossipTurn, node: Node, via: reasons.Via) -> None:
@@ -182,8 +221,11 @@ def on_fail(turn: GossipTurn, sender: Node, message: Fail) -> None:
         turn.emit(events.MessageDropped(sender.node_id, reasons.DropReason.ABOUT_MYSELF))
     elif node is sender:
         lost_data.on_request(turn, node)
-    elif not node.is_found_failed:
-        mark_failed(turn, node, reasons.Via.MESSAGE)
+    else:
+        is_early = bool(message.header.message_flags & MessageFlag.ON_REFUSAL)
+        if not node.is_found_failed or (node.is_early and not is_early):
+            _set_early(turn, node, is_early=is_early)
+            mark_failed(turn, node, reasons.Via.MESSAGE)
 
 
 def on_new_voter(turn: GossipTurn, node: Node) -> None:
@@ -202,7 +244,7 @@ def on_pong(turn: GossipTurn, node: Node) -> None:
         turn.state.hearsay.note(node.node_id, turn.state.wall_ms(turn.now) // 1000)
     turn.state.note_answer(node, turn.now)
     node.connect_failures = 0
-    if node.is_suspected or (node.is_failed and _may_recover(turn, node)):
+    if node.is_suspected or (node.is_failed and may_recover(turn, node)):
         _end_failure(turn, node)
 
 
@@ -213,12 +255,13 @@ def _quick_ms(turn: GossipTurn) -> int:
 
 def _end_failure(turn: GossipTurn, node: Node) -> None:
     node.flags &= ~FAILING
-    node.failed_at = None
+    node.failed_at, node.is_early = None, False
     turn.emit(events.NodeRecovered(node.node_id))
     turn.changed()
 
 
-def _may_recover(turn: GossipTurn, node: Node) -> bool:
-    if node.node_id not in turn.state.owners or node.failed_at is None:
+def may_recover(turn: GossipTurn, node: Node) -> bool:
+    """Whether an answer ends the FAIL of a node."""
+    if node.is_early or node.node_id not in turn.state.owners or node.failed_at is None:
         return True
     return turn.now - node.failed_at > FAIL_UNDO_TIMEOUTS * turn.config.node_timeout_ms

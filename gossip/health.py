@@ -17,7 +17,7 @@ stopped is not an answer.
 from typing import Final
 
 from . import events, links, lost_data, outputs, promises, reasons
-from .state import ALL_SLOTS, ClusterState
+from .state import ALL_SLOTS, ClusterState, Node
 from .turn import GossipTurn
 
 WRITABLE_DELAY_MS: Final = 2_000
@@ -118,9 +118,14 @@ def _maybe_reason(turn: GossipTurn) -> reasons.UnhealthyReason | None:
     if turn.config.require_full_coverage:
         if state.assigned != ALL_SLOTS:
             return reasons.UnhealthyReason.UNASSIGNED_SLOTS
-        if any(owner.is_failed for owner in state.owners.values()):
+        if any(map(stops_cluster, state.owners.values())):
             return reasons.UnhealthyReason.FAILED_SLOTS
     return None
+
+
+def stops_cluster(owner: Node) -> bool:
+    """Whether the slots of an owner count as lost; not before the timeout, as it may restart."""
+    return owner.is_failed and not owner.is_early
 
 
 def _has_just_started(turn: GossipTurn) -> bool:

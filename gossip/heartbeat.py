@@ -17,7 +17,7 @@
 
 from typing import Final
 
-from . import epochs, events, failure, messages, open_slots, promises, reasons
+from . import epochs, events, failure, messages, open_slots, promises, reasons, refusal
 from .claims import must_confirm, on_claim, send_updates
 from .handshake import expire_handshake, learn_own_address, update_address
 from .hearsay import UNUSUAL, parse_section
@@ -165,6 +165,7 @@ def _learn(turn: GossipTurn, link: Link, sender: Node, message: messages.Heartbe
         sender.flags |= messages.NodeFlag.EXTENSIONS_SUPPORTED
     else:
         sender.flags &= ~messages.NodeFlag.EXTENSIONS_SUPPORTED
+    refusal.note_heartbeat(sender, header)
     _learn_topology(turn, link, sender, header)
     if turn.state.withheld:
         open_slots.settle(turn, sender, header)
@@ -271,6 +272,8 @@ def _learn_entry(turn: GossipTurn, sender: Node, entry: messages.GossipEntry) ->
     is_failing = bool(entry.flags & (messages.NodeFlag.PFAIL | messages.NodeFlag.FAIL))
     failure.on_report(turn, node, sender, is_failing=is_failing)
     if is_failing:
+        if entry.flags & messages.NodeFlag.PFAIL:
+            failure.tell_latecomer(turn, node, sender)
         return
     if node.ping_sent_at is None and not failure.is_reported(turn, node):
         _learn_pong(turn, node, entry)

@@ -63,6 +63,8 @@ class LinkFailed:
     """An outbound connection failed."""
 
     link_id: LinkId
+    #: Whether the other side answered that nothing listens at the port (ECONNREFUSED).
+    is_refused: bool = False
 
 
 @frozen

@@ -51,6 +51,8 @@ def _maybe_broken_rule(state: ClusterState, node_id: NodeId, node: Node) -> str 
         return "one role each"
     if flags & FAILING == FAILING:
         return "FAIL replaces PFAIL"
+    if node.is_early and not flags & FAILING:
+        return "only PFAIL and FAIL are early"
     if node.replica_of is not None and not flags & (NodeFlag.REPLICA | NodeFlag.HANDSHAKE):
         return "only replicas have a primary"
     if node.config_epoch > state.current_epoch:

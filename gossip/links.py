@@ -44,17 +44,20 @@ def on_established(turn: GossipTurn, event: inputs.LinkEstablished) -> None:
     if link is None or link.node is None:
         return
     link.is_up, link.local_ip, link.created_at = True, event.local_ip, turn.now
+    link.node.is_refusing = False
     turn.state.attach(link)
     send_ping(turn, link.node)
 
 
-def on_failed(turn: GossipTurn, event: inputs.LinkFailed) -> None:
-    """An outbound connection failed."""
+def on_failed(turn: GossipTurn, event: inputs.LinkFailed) -> Node | None:
+    """An outbound connection failed; returns its node, if it is still of interest."""
     link = turn.state.links.pop(event.link_id, None)
-    if link is not None and link.node is not None:
-        node = link.node
-        turn.state.detach(link)
-        note_failure(turn, node)
+    if link is None or link.node is None:
+        return None
+    node = link.node
+    turn.state.detach(link)
+    note_failure(turn, node)
+    return node
 
 
 def on_closed(turn: GossipTurn, event: inputs.LinkClosed) -> None:
@@ -110,6 +113,7 @@ def note_life(turn: GossipTurn, node: Node, link: Link) -> None:
     It may still be unable to receive our packets. A node that receives none considers the cluster
     down, and in that case its own pings do not replace the answers that it owes.
     """
+    node.is_refusing = False
     if node.says_ok or not link.is_inbound:
         node.data_received_at = turn.now
     if node.link is None and node.connect_at is not None:

@@ -4,7 +4,7 @@ A has no persistence, or an old snapshot. It crashes, and restarts before its re
 so it still owns its slots. In Redis, D now deletes its data to copy what A has left.
 
 * After a start, a primary serves no clients and refuses to be copied until each of its replicas has
-  told how much data it has, or a majority has found that replica failing.
+  told how much data it has, or a majority has found that replica silent for the timeout.
 * If a replica has more, the primary sends a FAIL message about itself. Redis and Valkey nodes
   understand it as any other one, and elect a replica. Clustrio nodes still count on the primary as
   a voter, so this works with one or two shards as well.
@@ -55,7 +55,12 @@ def _is_best(turn: GossipTurn, offset: int) -> bool:
     if any(replica.offset > offset and _may_return(turn, replica) for replica in replicas):
         _ask_to_be_replaced(turn)
         return False
-    return all(replica.has_told_offset or replica.is_failed for replica in replicas)
+    return all(replica.has_told_offset or is_given_up(replica) for replica in replicas)
+
+
+def is_given_up(replica: Node) -> bool:
+    """Whether to serve without knowing what a replica has; it may be restarting, too."""
+    return replica.is_failed and not replica.is_early
 
 
 def _may_return(turn: GossipTurn, replica: Node) -> bool:

@@ -120,6 +120,10 @@ class MessageFlag:
     FORCEACK: Final = 2
     #: Extensions follow the gossip section, or the sender at least understands them.
     EXT_DATA: Final = 4
+    #: Only in Clustrio, see `refusal`: the sender does not want to be suspected before the timeout.
+    PREFERS_RESTART: Final = 64
+    #: Likewise. In a heartbeat: the sender follows that rule. In a FAIL: the failure is early.
+    ON_REFUSAL: Final = 128
 
 
 class MessageType(enum.IntEnum):

@@ -89,6 +89,10 @@ def _is_worth_telling(node: Node) -> bool:
 def flags_for(turn: GossipTurn, receiver: Node | None) -> int:
     """The flags of a heartbeat."""
     flags = MessageFlag.EXT_DATA
+    if turn.config.suspect_on_refusal:
+        flags |= MessageFlag.ON_REFUSAL
+        if turn.config.prefers_restart:
+            flags |= MessageFlag.PREFERS_RESTART
     manual = turn.state.manual
     if manual is not None and receiver is not None and is_paused_for(manual, receiver):
         flags |= MessageFlag.PAUSED
@@ -152,7 +156,7 @@ def send_pong(turn: GossipTurn, node: Node, *first: Node) -> None:
 def broadcast_pong(turn: GossipTurn) -> None:
     """Announce a change of this node to all members, without waiting for the next pings."""
     gossip = gossip_for(turn)
-    header = turn.header(MessageFlag.EXT_DATA)
+    header = turn.header(flags_for(turn, None))
     plain = Pong(header, gossip)
     extended = Pong(header, gossip, turn.extensions())
     for node in turn.state.members():

@@ -9,20 +9,30 @@ and the primary waits as before.
 
 PROMISE. A voter that promises has not voted, in any epoch later than the asker's, for another node
 to have the asker's slots. (Of its votes before a restart it knows the last epoch.) It will not do
-so before W has passed, nor afterwards until it has itself found the asker silent for a timeout. A
-node that has been a voter for less than W, for example since a restart, treats itself as bound to
-all primaries, because it, or the node whose slots it now has, may have promised. Forced failovers
-are delayed by no promise, only for as long as a voter's predecessor may still vote. A promise ends
-when the primary asks to be replaced (see `lost_data`): it has restarted, and serves no clients.
+so before W has passed, nor afterwards until it has itself lost the asker again: found it silent for
+a timeout, or refusing (see `refusal`). A node that has been a voter for less than W, for example
+since a restart, treats itself as bound to all primaries, because it, or the node whose slots it now
+has, may have promised. Forced failovers are delayed by no promise, only for as long as a voter's
+predecessor may still vote. A promise ends when the primary asks to be replaced (see `lost_data`):
+it has restarted, and serves no clients.
 
-PROOF that no other node is elected unless the primary falls silent again. Let m be the last moment
+PROOF that no other node is elected unless a voter loses the primary again. Let m be the last moment
 at which the primary was in the minority, or its start. It asks after m, with a new number, so every
 promise with this number was given at some time t > m, however late it arrives. A winner needs the
 votes of a majority of the voters. Any two majorities share a voter, and this voter is not the
 asker, because no node votes against itself. That voter has voted
 - before t: then, as promised, in no epoch that could take the slots from the asker; or
-- after t + W, when the waiting time would have been over as well, and after finding the asker
-  silent.
+- after t + W, when the waiting time would have been over as well, and after losing the asker.
+  The question itself was a sign of life, which voids all earlier silence and all earlier refusals.
+
+A refusal therefore shortens only the second half of a promise, never W: it may come from a firewall
+while the asker serves. A primary that crashes within W of its start is replaced when W is over. An
+early suspicion does not prevent a promise, so a primary that restarts before any vote serves as
+soon as it would without that rule.
+
+The proof does not say when a primary that has been replaced stops serving. With silence, it
+notices the minority at about the time of the election. With refusals, it does so if it is refused
+as well, or if the winner reaches it. Otherwise it serves for up to a timeout after the election.
 
 So nothing depends on which nodes are considered failed, on data in broken links or in the sockets
 of stopped processes, or on when the answers arrive. It does depend on all nodes having the same
@@ -128,7 +138,7 @@ def on_question(turn: GossipTurn, asker: Node, header: Header) -> int:
 
 def _may_promise(turn: GossipTurn, asker: Node, header: Header) -> bool:
     state = turn.state
-    if not state.is_voter(state.myself) or asker.is_failing:
+    if not state.is_voter(state.myself) or asker.has_timed_out:
         return False
     if not state.is_voter(asker) or asker.slots != header.slots:
         return False
@@ -156,9 +166,15 @@ def is_bound(turn: GossipTurn, claimed: int) -> bool:
         owner.promised_at is not None
         and not owner.lacks_data
         and owner.mask & claimed
-        and (_is_recent(turn, owner.promised_at) or not is_silent(turn, owner))
+        and not is_released(turn, owner)
         for owner in state.owners.values()
     )
+
+
+def is_released(turn: GossipTurn, owner: Node) -> bool:
+    """Whether both halves of the promise to an owner are over."""
+    is_lost = is_silent(turn, owner) or (owner.is_early and owner.is_refusing)
+    return is_lost and not _is_recent(turn, owner.promised_at)
 
 
 def may_vote_beside_us(turn: GossipTurn) -> bool:

@@ -89,6 +89,7 @@ class NotStarted(enum.Enum):
     NO_FAILOVER = "cluster-replica-no-failover is set"
     DATA_TOO_OLD = "the data is older than cluster-replica-validity-factor allows"
     NO_DATA = "this node has no data, but another replica has"
+    BEHIND = "this node was not following its primary, which may restart within the node timeout"
     HALF_DATA = "the copy of the data is not complete yet"
     NO_MAJORITY = "a majority of the voters cannot be reached"
     RETRY_LATER = "the last attempt was too recent"
@@ -103,6 +104,7 @@ class ElectionEnd(enum.Enum):
     NO_VOTES = "no majority voted for this node in time"
     OVERTAKEN = "another shard used the epoch for its election; trying again soon"
     SPLIT = "a candidate of another shard asked for votes in the same epoch; trying again soon"
+    TIMED_OUT = "it began early, and the node timeout is over now; starting again"
     SUPERSEDED = "an operator started a manual failover"
 
 

@@ -124,6 +124,12 @@ class Node(Contact):
     says_ok: bool = True
     #: When it was flagged FAIL; None if that is known only from nodes.conf (see `storage`).
     failed_at: int | None = None
+    #: Whether its PFAIL or FAIL rests on refused connections, not on the timeout; see `refusal`.
+    is_early: bool = False
+    is_refusing: bool = False
+    #: What its last heartbeat said about these settings.
+    suspects_on_refusal: bool = False
+    prefers_restart: bool = False
     offset: int = 0
     #: Whether `offset` is what it said itself, as a replica of its present primary.
     has_told_offset: bool = False
@@ -183,6 +189,11 @@ class Node(Contact):
     def is_failing(self) -> bool:
         """Whether it is PFAIL or FAIL."""
         return self.flags & FAILING != 0
+
+    @property
+    def has_timed_out(self) -> bool:
+        """Whether it is PFAIL or FAIL, and not just early."""
+        return self.is_failing and not self.is_early
 
     @property
     def in_handshake(self) -> bool:

@@ -4,11 +4,12 @@ Stored times are Unix milliseconds from when anything else about the node last c
 restart, a node that owed an answer owes it from now on, because the time that this node was down
 says nothing about the others.
 
-PFAIL does not survive a restart. FAIL does, so that this node does not serve too early, but it is
-old news: it is not passed on, it neither starts an election nor justifies a vote until it is
-confirmed, and the first answer ends it. The file may be far behind, because recoveries are not
-synced to disk; otherwise two nodes that restart at the same time with the same old news would be
-enough to turn the suspicion of a third one into a majority.
+PFAIL does not survive a restart, nor does an early FAIL (see `refusal`). Any other FAIL does, so
+that this node does not serve too early, but it is old news: it is not passed on, it neither starts
+an election nor justifies a vote until it is confirmed, and the first answer ends it. The file may
+be far behind, because recoveries are not synced to disk; otherwise two nodes that restart at the
+same time with the same old news would be enough to turn the suspicion of a third one into a
+majority.
 """
 
 from ..slots.randomness import Generator
@@ -71,7 +72,7 @@ def stored_cluster(state: ClusterState) -> StoredCluster:
 
 def _stored_node(state: ClusterState, node: Node) -> StoredNode:
     kept, primary = node.stored, state.primary_of(node)
-    flags = node.flags & _KEPT_FLAGS
+    flags = node.flags & (_KEPT_FLAGS & ~FAILING if node.is_early else _KEPT_FLAGS)
     epoch = node.config_epoch if primary is None else primary.config_epoch
     slots = node.slots
     is_connected = node is state.myself or node.is_linked

@@ -242,7 +242,7 @@ class GossipTurn:
         node.ip = ip
         node.port, node.pport, node.cport = ports
         node.flags &= ~messages.NodeFlag.NOADDR
-        node.connect_at, node.connect_failures = None, 0
+        node.connect_at, node.connect_failures, node.is_refusing = None, 0, False
         if has_moved:
             self.close_link(node.link, reasons.LinkLoss.ADDRESS_CHANGED)
         self.emit(AddressChanged(node.node_id, ip, node.cport))

@@ -37,6 +37,7 @@ _NOTABLE: Final = (
     events.NodeForgotten,
     events.NodeJoined,
     events.NodeRecovered,
+    events.NodeRefuses,
     events.VoteGranted,
     events.VoteRefused,
     events.VotesAsked,
@@ -81,6 +82,8 @@ def _named(core: GossipCore, node_id: NodeId) -> str:
 
 def _of_failures(event: Event, core: GossipCore) -> str | None:
     match event:
+        case events.NodeRefuses(node_id):
+            return f"Node {_named(core, node_id)} refuses connections, so it is suspected at once."
         case events.NodeSuspected(node_id):
             return f"NODE {_named(core, node_id)} possibly failing"
         case events.NodeReported(node_id, by):

@@ -23,6 +23,9 @@ DIRECTIVES: Final = (
     "cluster-replicas-vote",
     "cluster-durable",
     "cluster-refuse-empty-primary",
+    "cluster-suspect-on-refusal",
+    "appendonly",
+    "appendfsync",
     "cluster-require-full-coverage",
     "repl-ping-replica-period",
     "cluster-allow-reads-when-down",
@@ -57,7 +60,19 @@ def gossip_config(config: Config, listening_port: int) -> GossipConfig:
         is_durable=config.cluster_durable,
         require_full_coverage=config.cluster_require_full_coverage,
         refuse_empty_primary=config.cluster_refuse_empty_primary,
+        suspect_on_refusal=config.cluster_suspect_on_refusal != "no",
+        prefers_restart=_prefers_restart(config),
     )
+
+
+def _prefers_restart(config: Config) -> bool:
+    """Whether the others are to wait for the node timeout after a crash of this node.
+
+    A durable shard waits for its lease anyway. With `appendfsync always`, the user pays for each
+    write to survive a crash, and a failover would lose those that had not reached the replica.
+    """
+    syncs_always = config.appendonly and config.appendfsync == "always"
+    return config.cluster_durable or (syncs_always and config.cluster_suspect_on_refusal == "auto")
 
 
 def bus_port(config: Config) -> int:

@@ -286,6 +286,14 @@ class ClusterDirectives(Declarations):
         "Publish the events of notify-keyspace-events on all nodes. Set it on all nodes. (Not "
         "available in Redis.)",
     )
+    cluster_suspect_on_refusal = enum(
+        "auto",
+        ("auto", "yes", "no"),
+        "Suspect a node at once when its port refuses connections, so that a crashed primary is "
+        "replaced without waiting for cluster-node-timeout. `auto` is `yes`, except that this node "
+        "is waited for if it has `appendfsync always`. One node with `no`, or of Redis or Valkey, "
+        "turns it off for the cluster. (Not available in Redis.)",
+    )
     cluster_refuse_empty_primary = boolean(
         True,
         "If a primary restarts with less data than a replica, let the replica take over. "

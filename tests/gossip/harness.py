@@ -35,7 +35,7 @@ CALM: Final[Mapping[str, object]] = {
     "latency_ms": 1,
     "jitter_ms": 0,
     "loss_percent": 0,
-    "refuses_at_once": True,
+    "reports_unreachable": True,
     "announces_address": False,
     "through_wire": False,
     "replication_lag_ms": 0,
@@ -159,6 +159,8 @@ class World:
         ip = f"10.0.0.{index + 1}"
         disk = FakeDisk(stored_alone(name, ip if options.pop("knows_address", True) else ""), 0)
         options.setdefault("node_timeout_ms", 2_000)
+        # Most tests kill a node to see what follows the timeout.
+        options.setdefault("suspect_on_refusal", False)
         config = Config(port=6379, cport=16_379, **options)
         data = Dataset(id_of(name))
         sim = Sim(index, name, ip, self.simulated, config, Clocks(0, 0), disk, data, id_of(name))
@@ -257,6 +259,12 @@ class World:
         indices = self.sims[one].index, self.sims[other].index
         self.network.cut(*indices)
         self.network.cut(*reversed(indices))
+
+    def reject(self, name: str, *others: str, both: bool = False) -> None:
+        """A firewall resets and refuses the connections of others to a node, or `both` ways."""
+        inwards = [(self.sims[other], self.sims[name]) for other in others]
+        outwards = [(target, source) for source, target in inwards] if both else []
+        self.network.reject_all(inwards + outwards, resets=True)
 
     def heal(self) -> None:
         self.network.heal_all()

@@ -10,6 +10,7 @@ CLUSTRIO_REWRITE=1 to have the expected parts written anew, then read the differ
     data A offset=5 | keys=100:2 | loading=yes    changes its data (slot:count)
     flood A 300                      300 times CLUSTER MEET; prints the last event
     kill A, start A, freeze A, thaw A, cut A (from all), cut A B (from each other), heal
+    reject A B C | reject A B C both=yes    B and C are refused by A, or by each other as well
     send B A kind [field=value ...]  A receives a forged message on its link with B
     run ms [only=Kind,...] [but=Kind,...]
     show A                           its view: CLUSTER NODES without what varies
@@ -141,6 +142,10 @@ class Story:
 
     def on_cut(self, names: list[str], options: dict[str, str]) -> str:
         (self.world.cut_pair if len(names) == 2 else self.world.cut)(*names)
+        return "ok"
+
+    def on_reject(self, names: list[str], options: dict[str, str]) -> str:
+        self.world.reject(*names, both=options.get("both") == "yes")
         return "ok"
 
     def on_heal(self, names: list[str], options: dict[str, str]) -> str:

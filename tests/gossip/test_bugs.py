@@ -309,6 +309,104 @@ def break_promises() -> bool:
     return replica.myself.is_primary
 
 
+def quick(replicas: int = 1, timeout_ms: int = 2 * T, **options: object) -> World:
+    """A cluster that suspects on refusal, long after the promises of its start."""
+    world = World(gives_epochs=True)
+    return world.cluster(
+        3, replicas, node_timeout_ms=timeout_ms, suspect_on_refusal=True, **options
+    )
+
+
+def after(world: World, *killed: str) -> World:
+    """The cluster half a second after some nodes were killed."""
+    for name in killed:
+        world.kill(name)
+    world.run(500)
+    return world
+
+
+def suspect_on_any_failure() -> bool:
+    world = quick(timeout_ms=4 * T)
+    world.kill("A")
+    world.sims["A"].has_power = False
+    world.run(2 * T)
+    return bool(world.events(events.NodeSuspected))
+
+
+def suspect_despite_link() -> bool:
+    world = quick()
+    world.reject("A", *"BCDEF")
+    return bool(after(world).events(events.NodeSuspected))
+
+
+def suspect_beside_redis() -> bool:
+    world = quick()
+    world.sims["F"].configure(suspect_on_refusal=False)
+    world.run(T)
+    return bool(after(world, "A").events(events.NodeSuspected))
+
+
+def suspect_the_awaited() -> bool:
+    return bool(after(quick(prefers_restart=True), "A").events(events.NodeSuspected))
+
+
+def suspect_into_minority() -> bool:
+    return not after(quick(), "A", "B").sims["C"].core.state.is_ok
+
+
+def serve_while_rejected() -> bool:
+    world = quick()
+    world.reject("A", *"BCDEF", both=True)
+    assert after(world).sims["D"].myself.is_primary
+    return world.sims["A"].core.state.is_ok
+
+
+def keep_early_failure() -> bool:
+    world = after(quick(0), "A")
+    assert world.sims["B"].sees("A").is_failed
+    world.start("A")
+    return after(world).sims["B"].sees("A").is_failed
+
+
+def stop_cluster_early() -> bool:
+    return not after(quick(0), "A").sims["B"].core.state.is_ok
+
+
+def elect_early_from_behind() -> bool:
+    world = quick(timeout_ms=4 * T)
+    # D receives heartbeats, but no data.
+    world.sims["D"].primary_ip = "10.9.9.9"
+    world.sims["A"].own_offset = 100
+    world.run(2 * T)
+    return after(world, "A").sims["D"].myself.is_primary
+
+
+def give_up_replica_early() -> bool:
+    world = quick()
+    world.kill("D")
+    world.kill("A")
+    world.start("A")
+    return after(world).sims["A"].core.state.is_ok
+
+
+def refusal_ends_promise() -> bool:
+    world = quick()
+    world.kill("A")
+    world.start("A")
+    assert after(world).sims["A"].core.state.is_ok
+    world.reject("A", "B", "C", both=True)
+    return bool(after(world).events(events.VoteGranted))
+
+
+def promise_needs_silence() -> bool:
+    world = quick()
+    world.kill("A")
+    world.start("A")
+    world.run(3 * T)
+    assert world.events(events.PromiseGiven)
+    return after(world, "A").sims["D"].myself.is_replica
+
+
 @pytest.mark.parametrize("name", BUGS)
 def test_only_the_bug_does_harm(name: str) -> None:
     harm: Callable[[], bool] = globals()[name]

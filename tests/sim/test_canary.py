@@ -15,6 +15,8 @@ CANARIES = (
     "trust_old_promises",
     "trust_stale_links",
     "vote_after_candidacy",
+    "suspect_despite_link",
+    "promise_needs_silence",
 )
 
 

@@ -4,6 +4,7 @@ import pytest
 
 from clustrio.gossip.events import NodeFailed
 from clustrio.gossip.invariants import check_all
+from clustrio.tools.laboratory.sim.crashes import crash_options
 from clustrio.tools.laboratory.sim.large import large_options
 from clustrio.tools.laboratory.sim.run import Run
 from clustrio.tools.laboratory.sim.swarm import draw
@@ -23,6 +24,13 @@ def test_seeds_keep_all_promises(first: int) -> None:
 
 
 @pytest.mark.slow
+def test_crashes_and_firewalls_keep_all_promises() -> None:
+    for seed in range(40):
+        outcome = Run(crash_options(seed, {})).go()
+        assert outcome.verdict is Verdict.OK, f"{outcome.line}\n{outcome.details}"
+
+
+@pytest.mark.slow
 def test_a_large_cluster_works_from_the_first_moment_and_survives_a_loss() -> None:
     run = Run(large_options(1, 60, {"node_timeout_ms": 2_000}))
     assert all(process.core.state.has_quorum for process in run.world.processes)
@@ -36,7 +44,8 @@ def test_a_large_cluster_works_from_the_first_moment_and_survives_a_loss() -> No
 @pytest.mark.slow
 @pytest.mark.parametrize("seed", read_seeds(), ids=lambda seed: str(seed.number))
 def test_seeds_that_once_failed(seed: Seed) -> None:
-    outcome = Run(draw(seed.number)).go()
+    # With refusals, these seeds would tell other stories.
+    outcome = Run(draw(seed.number, {"suspect_on_refusal": False})).go()
     if seed.is_open and outcome.verdict is not Verdict.OK:
         pytest.xfail(outcome.line)
     assert outcome.verdict is Verdict.OK, f"{outcome.line}\n{outcome.details}"

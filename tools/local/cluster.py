@@ -125,7 +125,7 @@ class LocalCluster:
         reports: nodes report the decisions of their gossip cores (see `observe/reports.py`).
         options: directives of redis.conf for every node.
         options_of: more directives for a node, such as its `http-port`; asked at each start.
-        presets: nodes take no snapshots, copy without delay and allow DEBUG; else, the defaults.
+        presets: no snapshots, no delay of copies, DEBUG, failovers as slow as in Redis.
         on_look: gets the state of each node while they start, and their number.
         """
         self._wanted_shape = primaries, replicas
@@ -604,10 +604,19 @@ class LocalCluster:
         others: list[Node | int | str] = [other for other in self.nodes if other is not node]
         self.partition(node, [*others, CLIENTS_SIDE] if clients else others)
 
+    def reject(self, node: Node | int) -> None:
+        """Like `isolate`, by a firewall that refuses and resets connections; `heal` ends that."""
+        node = self.node(node)
+        self._altered(f"node {node.number} was cut off by a firewall that rejects")
+        self.relay.set_rejecting(node.index, is_on=True)
+
     def heal(self, a: Side | None = None, b: Side | None = None) -> None:
         """Restore the links between two sides, all links of one side, or all links."""
         if self._relay is None:
             return
+        if b is None:
+            for index in self._numbers(self.nodes if a is None else a) - {CLIENTS}:
+                self.relay.set_rejecting(index, is_on=False)
         if a is None:
             self.relay.run(LinkFaults.mend_all)
             return

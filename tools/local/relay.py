@@ -4,6 +4,8 @@ Owns the links. Rules:
 
 * A cut link loses nothing and says nothing: its bytes stay where they are, as when a cable is out,
   until it is healed; each direction is cut by itself.
+* The bus port of a node behind a rejecting firewall refuses connections, and its links with other
+  nodes are closed. Its own attempts are accepted first, since their sender is not known before.
 * The sender is recognized by its bytes, so that real servers need no special options: the first
   packet on a bus link names its sender, and a replica tells its port before it asks for data.
   All others count as clients.
@@ -22,7 +24,7 @@ from functools import partial
 from typing import Final, TypeVar
 
 import trio
-from attrs import define, frozen
+from attrs import Factory, define, frozen
 
 from .errors import LocalClusterError
 from .ports import listen
@@ -90,7 +92,7 @@ class LinkFaults:
         return delay_ms / 1000
 
 
-@define
+@define(eq=False)
 class _Link:
     """A forwarded connection."""
 
@@ -99,6 +101,7 @@ class _Link:
     client: int = CLIENTS
     is_settled: bool = False
     greeting: bytes = b""
+    scope: trio.CancelScope = Factory(trio.CancelScope)
 
     def pair(self, *, forward: bool) -> Pair:
         return (self.client, self.server) if forward else (self.server, self.client)
@@ -117,6 +120,9 @@ class Relay:
         #: Recent senders and receivers on the bus, latest last.
         self.packets: deque[Pair] = deque(maxlen=_PACKETS_KEPT)
         self._fronts: dict[int, list[trio.socket.SocketType]] = {}
+        self._links: set[_Link] = set()
+        #: The nodes behind a firewall that rejects.
+        self._rejecting: set[int] = set()
         self._started = threading.Event()
         self._failure: BaseException | None = None
         self._thread = threading.Thread(target=self._run, name="clustrio-relay", daemon=True)
@@ -168,6 +174,21 @@ class Relay:
         """Refuse connections for a stopped node."""
         self._call(partial(self._close_front, index))
 
+    def set_rejecting(self, index: int, *, is_on: bool) -> None:
+        """Put a firewall that rejects between a node and all other nodes, or take it away."""
+
+        def change() -> None:
+            if is_on == (index in self._rejecting):
+                return
+            self._rejecting ^= {index}
+            if index in self._fronts:
+                self._close_front(index)
+                self._open_front(index)
+            for link in self._links:
+                self._close_if_rejected(link)
+
+        self._call(change)
+
     def close(self) -> None:
         """Close all connections and end the thread."""
         with contextlib.suppress(trio.RunFinishedError):
@@ -204,6 +225,8 @@ class Relay:
             if announced == target:
                 # Clients connect to this node directly.
                 continue
+            if target == ports.bus_port and index in self._rejecting:
+                continue
             listener = listen(announced)
             listener.setblocking(False)
             front = trio.socket.from_stdlib_socket(listener)
@@ -229,11 +252,20 @@ class Relay:
                 self._nursery.start_soon(self._relay, trio.SocketStream(peer), target, index)
 
     async def _relay(self, front: trio.SocketStream, target: int, index: int) -> None:
-        is_bus = target == self._plans[index].ports.bus_port
-        link = _Link(index, is_bus)
+        link = _Link(index, is_bus=target == self._plans[index].ports.bus_port)
+        self._links.add(link)
+        with link.scope:
+            await self._forward(front, target, link)
+        self._links.remove(link)
+
+    def _close_if_rejected(self, link: _Link) -> None:
+        if link.client != CLIENTS and self._rejecting & {link.client, link.server}:
+            link.scope.cancel()
+
+    async def _forward(self, front: trio.SocketStream, target: int, link: _Link) -> None:
         async with front:
             try:
-                data = await self._introduce(front, link) if is_bus else b""
+                data = await self._introduce(front, link) if link.is_bus else b""
                 held = await self._hold(front, link)
                 if held is None:
                     return
@@ -262,6 +294,7 @@ class Relay:
                 break
         link.client = self._index_of_id.get(data[_SENDER], CLIENTS)
         link.is_settled = True
+        self._close_if_rejected(link)
         return data
 
     async def _hold(self, front: trio.SocketStream, link: _Link) -> bytes | None:
@@ -295,6 +328,7 @@ class Relay:
         found = _LISTENING_PORT.search(link.greeting)
         if found is not None:
             link.client = self._index_of_port.get(int(found[1]), CLIENTS)
+            self._close_if_rejected(link)
         link.is_settled = found is not None or len(link.greeting) >= _GREETING_BYTES_MAX
         if link.is_settled:
             link.greeting = b""

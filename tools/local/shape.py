@@ -21,6 +21,7 @@ from .ports import Ports as Ports
 
 SLOT_COUNT: Final = 16_384
 NODES_FILE: Final = "nodes.conf"
+_ON_REFUSAL: Final = "cluster-suspect-on-refusal"
 
 
 #: Directives that differ from their defaults only to suit tests and experiments.
@@ -210,6 +211,9 @@ def node_options(
             ("cluster-announce-port", str(ports.announced_port)),
             ("cluster-announce-bus-port", str(ports.announced_bus_port)),
         ]
-    return server_options(
-        ports.port, plan.folder, [*options, *extra], keeps_data=keeps_data, presets=presets
-    )
+    if presets:
+        # A local cluster stands in for Redis Cluster, whose failover always takes the timeout.
+        options.append((_ON_REFUSAL, "no"))
+    # Other servers would not start with that directive.
+    options = [each for each in (*options, *extra) if not plan.command or each[0] != _ON_REFUSAL]
+    return server_options(ports.port, plan.folder, options, keeps_data=keeps_data, presets=presets)

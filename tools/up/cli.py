@@ -114,6 +114,7 @@ def _start(options: argparse.Namespace) -> LocalCluster:
                 reports=True,
                 options={
                     "bind": options.bind,
+                    "cluster-suspect-on-refusal": "auto",
                     **dict(text.split("=", 1) for text in options.set),
                 },
                 on_look=progress.show,

@@ -263,12 +263,12 @@ class Bus:
                     return
                 self._tell(inputs.LinkAccepted(link.link_id, peer_ip, local_ip))
                 await self._serve(link, stream, secured)
-        self._on_end(link, was_up=True)
+        self._on_end(inputs.LinkClosed(link.link_id))
 
     async def _run_outbound(self, link: BusLink, order: Connect) -> None:
         config = self._machine.config
         timeout_s = config.cluster_node_timeout / 1000
-        was_up = False
+        end: inputs.LinkFailed | inputs.LinkClosed = inputs.LinkFailed(link.link_id)
         with link.scope:
             try:
                 with trio.fail_after(timeout_s):
@@ -279,20 +279,19 @@ class Bus:
                     secured = await wrap_outgoing(stream, contexts) if contexts else stream
             except (OSError, trio.BrokenResourceError, trio.TooSlowError) as failure:
                 self._log.debug(f"Unable to connect to {order.ip}:{order.cport}: {failure}")
+                end = inputs.LinkFailed(link.link_id, _is_refusal(failure))
             else:
-                was_up = True
+                end = inputs.LinkClosed(link.link_id)
                 async with stream:
                     local_ip = plain_ip(stream.socket.getsockname()[0])
                     self._tell(inputs.LinkEstablished(link.link_id, local_ip))
                     await self._serve(link, stream, secured)
-        self._on_end(link, was_up)
+        self._on_end(end)
 
-    def _on_end(self, link: BusLink, was_up: bool) -> None:
+    def _on_end(self, end: inputs.LinkFailed | inputs.LinkClosed) -> None:
         """Handle the end of a connection, and notify the gossip core unless it closed the link."""
-        if self._links.pop(link.link_id, None) is not None:
-            self._tell(
-                inputs.LinkClosed(link.link_id) if was_up else inputs.LinkFailed(link.link_id)
-            )
+        if self._links.pop(end.link_id, None) is not None:
+            self._tell(end)
 
     async def _serve(
         self, link: BusLink, transport: trio.SocketStream, stream: trio.abc.Stream
@@ -384,6 +383,15 @@ class Bus:
             max_bulk_bytes=self._machine.config.proto_max_bulk_len,
             is_stranger=self._is_unidentified(link),
         )
+
+
+def _is_refusal(failure: BaseException | None) -> bool:
+    """Whether all attempts to connect were refused; trio names their errors as the cause."""
+    if isinstance(failure, BaseExceptionGroup):
+        return all(map(_is_refusal, failure.exceptions))
+    if isinstance(failure, ConnectionRefusedError):
+        return True
+    return isinstance(failure, OSError) and _is_refusal(failure.__cause__)
 
 
 def _no_contexts() -> None:

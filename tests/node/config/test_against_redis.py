@@ -35,7 +35,7 @@ OURS = {
     *("cluster-allow-cross-slot", "cluster-refuse-empty-primary", "cluster-share-keyspace-events"),
     *("cluster-forward", "cluster-replicas-vote", "http-port", "rdb-dialect", "tls-http"),
     *("cluster-durable", "cluster-durable-witness", "cluster-read-leases"),
-    "rdb-skip-refused-keys",
+    *("cluster-suspect-on-refusal", "rdb-skip-refused-keys"),
     *("extension-time-limit", "extension-workers", "search-partial-results"),
 }
 #: Values that Redis does not know, as they end a list in error texts.

@@ -105,7 +105,7 @@ class FaultRunner:
             "kill": partial(self._end_nodes, nodes, self._cluster.kill),
             "stop": partial(self._end_nodes, nodes, self._cluster.stop),
             "pause": partial(self._pause, nodes),
-            "isolate": partial(self._isolate, nodes, with_clients=bool(settings.get("clients"))),
+            "isolate": partial(self._isolate, nodes, settings),
             "partition": partial(
                 self._partition, nodes, others, one_way=bool(settings.get("one_way"))
             ),
@@ -195,9 +195,22 @@ class FaultRunner:
     def _sides(self, nodes: Iterable[int]) -> list[Node | int | str]:
         return [CLIENTS_SIDE if node == CLIENTS else self._node(node) for node in nodes]
 
-    def _isolate(self, nodes: list[int], *, with_clients: bool) -> Undo:
-        every_node = [*range(len(self._cluster.nodes)), *([CLIENTS] if with_clients else [])]
-        return self._cut([([node], every_node) for node in nodes])
+    def _isolate(self, nodes: list[int], settings: dict[str, float | str | bool]) -> Undo:
+        clients = [CLIENTS] if settings["clients"] else []
+        if not settings["rejects"]:
+            every_node = [*range(len(self._cluster.nodes)), *clients]
+            return self._cut([([node], every_node) for node in nodes])
+        mend = self._cut([(nodes, clients)] if clients else [])
+        release = self._holds.take("rejecting", nodes)
+        for index in nodes:
+            self._cluster.reject(self._cluster.nodes[index])
+
+        def admit() -> None:
+            mend()
+            for index in release():
+                self._cluster.relay.set_rejecting(index, is_on=False)
+
+        return admit
 
     def _partition(self, nodes: list[int], others: list[int], *, one_way: bool) -> Undo:
         return self._cut([(nodes, others)], one_way=one_way)

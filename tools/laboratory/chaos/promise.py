@@ -50,6 +50,10 @@ FAULTS: Final[Mapping[str, tuple[str, tuple[FaultPlan, ...]]]] = {
     "killed": ("the primary dies", _on_primary("kill")),
     "frozen": ("the primary stands still", _on_primary("pause")),
     "cut-off": ("the primary reaches its clients, but no other node", _on_primary("isolate")),
+    "rejected": (
+        "the same, by a firewall that refuses connections as if the primary had died",
+        (FaultPlan("isolate", _AT_S, _FOR_S, ("primary:1",), (), {"rejects": True}),),
+    ),
     "unheard": (
         "nothing that the primary says reaches the others",
         _on_primary("partition", "others", one_way=True),

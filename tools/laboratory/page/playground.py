@@ -49,12 +49,15 @@ def options_of(seed: int, size: int, replicas: int, timeout_ms: int) -> RunOptio
         latency_ms=2,
         jitter_ms=9,
         loss_percent=0,
-        refuses_at_once=True,
+        reports_unreachable=True,
         clock_skew_ppm=100,
         through_wire=False,
         replication_lag_ms=10,
         full_sync_ms=600,
         faults=(),
+        suspect_on_refusal=False,
+        mixed_count=0,
+        awaited_count=0,
     )
 
 

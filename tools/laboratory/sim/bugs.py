@@ -19,6 +19,7 @@ from ....gossip import (
     manual_failover,
     packets,
     promises,
+    refusal,
     roles,
     voting,
 )
@@ -237,6 +238,80 @@ def break_promises(replace: Replace) -> None:
     """A voter promises though it has voted, and votes though it has promised."""
     replace(promises.voted_against, no)
     replace(promises.is_bound, no)
+
+
+def suspect_on_any_failure(replace: Replace) -> None:
+    """A connection that fails for any reason counts as refused."""
+    replace(refusal.is_refusal, lambda node, event: node.inbound is None)
+
+
+def suspect_despite_link(replace: Replace) -> None:
+    """A node behind a firewall is suspected although its own link is open."""
+    replace(refusal.is_refusal, lambda node, event: event.is_refused)
+
+
+def suspect_beside_redis(replace: Replace) -> None:
+    """Nodes are suspected early although a member would keep the FAIL for two timeouts."""
+    replace(refusal.is_agreed, yes)
+
+
+def suspect_the_awaited(replace: Replace) -> None:
+    """A node that loses nothing in a restart is replaced early, too."""
+    replace(refusal.is_awaited, no)
+
+
+def suspect_into_minority(replace: Replace) -> None:
+    """A node stops serving while two others restart."""
+    replace(refusal.leaves_quorum, yes)
+
+
+def serve_while_rejected(replace: Replace) -> None:
+    """A primary behind a firewall that rejects serves on, while the others replace it."""
+    replace(refusal.may_be_replaced, no)
+
+
+def keep_early_failure(replace: Replace) -> None:
+    """A primary that restarts at once stays FAIL for two timeouts."""
+    may_recover = failure.may_recover
+
+    def recover(turn: GossipTurn, node: Node) -> bool:
+        is_early, node.is_early = node.is_early, False
+        answer = may_recover(turn, node)
+        node.is_early = is_early
+        return answer
+
+    replace(may_recover, recover)
+
+
+def stop_cluster_early(replace: Replace) -> None:
+    """An early FAIL stops all shards."""
+    replace(health.stops_cluster, lambda owner: owner.is_failed)
+
+
+def elect_early_from_behind(replace: Replace) -> None:
+    """A replica without its primary's data takes over while the primary restarts."""
+    replace(election.is_behind, no)
+
+
+def give_up_replica_early(replace: Replace) -> None:
+    """A primary that is back without data serves while its replica is still restarting."""
+    replace(lost_data.is_given_up, lambda replica: replica.is_failed)
+
+
+def refusal_ends_promise(replace: Replace) -> None:
+    """A voter that has just promised votes as soon as it is refused."""
+    is_released = promises.is_released
+    replace(is_released, lambda turn, owner: owner.is_refusing or is_released(turn, owner))
+
+
+def promise_needs_silence(replace: Replace) -> None:
+    """A voter that has ever promised waits for the whole timeout."""
+    is_released = promises.is_released
+
+    def release(turn: GossipTurn, owner: Node) -> bool:
+        return failure.is_silent(turn, owner) and is_released(turn, owner)
+
+    replace(is_released, release)
 
 
 #: All functions above, by name.

@@ -16,6 +16,7 @@ from typing import Final
 
 from ...common.parsing import Parser
 from .bugs import BUGS
+from .crashes import crash_options
 from .durable.cli import main as durable
 from .large import large_options
 from .many import Job, add_options, run_many, seed_of
@@ -45,6 +46,7 @@ def make_parser() -> argparse.ArgumentParser:
     add("--timeout-ms", type=int, metavar="MS", help="the node timeout")
     add("--kill-share", type=_share, metavar="X", help="share of the primaries killed at the end")
     add("--picture", type=Path, metavar="FILE", help="draws the run: .svg or .html")
+    add("--crashes", action="store_true", help="short runs that are dense in refused connections")
     add("--durable", action="store_true", help="simulates durable shards, which has other options")
     return parser
 
@@ -52,6 +54,8 @@ def make_parser() -> argparse.ArgumentParser:
 def _fixed(options: argparse.Namespace) -> dict[str, object]:
     """What the arguments fix, whatever the seed draws."""
     fixed: dict[str, object] = {}
+    if options.crashes:
+        fixed["crashes"] = True
     if options.faults is not None:
         fixed["faults"] = options.faults
         fixed["stays_calm"] = not options.faults
@@ -65,7 +69,9 @@ def _fixed(options: argparse.Namespace) -> dict[str, object]:
 
 
 def options_for(seed: int, node_count: int | None, fixed: Mapping[str, object]) -> RunOptions:
-    """The options of a run: a swarm's, or those of a large cluster."""
+    """The options of a run: a swarm's, those of a large cluster, or with `crashes` those."""
+    if "crashes" in fixed:
+        return crash_options(seed, {name: fixed[name] for name in fixed if name != "crashes"})
     if node_count is not None and node_count >= LARGE_NODES:
         return large_options(seed, node_count, fixed)
     if node_count is not None:
@@ -82,6 +88,8 @@ def main(arguments: Sequence[str]) -> int:
         options = parser.parse_args(arguments)
         if options.nodes is not None and options.nodes < 6:
             parser.error("--nodes: a cluster with replicas has 6 at least")
+        if options.nodes is not None and options.crashes:
+            parser.error("--crashes draws its own small clusters: leave out --nodes")
         if options.picture is not None and options.picture.suffix not in (".svg", ".html"):
             parser.error("--picture: the name ends in .svg or .html")
         if options.runs > 1 and (options.trace or options.picture):
@@ -145,5 +153,6 @@ def run_job(job: Job) -> ClusterOutcome:
     """One run, in whatever process."""
     gc.disable()
     outcome = Run(options_for(job.seed, job.node_count, dict(job.fixed))).go()
-    gc.collect()
+    # All of its objects are in the youngest generation; the others would take longer than it did.
+    gc.collect(0)
     return outcome

@@ -8,6 +8,7 @@ from attrs import evolve
 
 from ....gossip.health import serve_at_once
 from ....gossip.messages import NodeFlag
+from ....gossip.promises import MAX_REJOIN_DELAY_MS
 from ....gossip.state import Link, Node
 from .clock import WALL_OFFSET_MS
 from .network import Pipe
@@ -32,6 +33,8 @@ def start_connected(world: World) -> None:
         world.revive(process)
         state, boot = process.core.state, process.boot
         now = process.clock.monotonic(world.queue.now)
+        # Primaries get promises when they start, so a running cluster has old ones.
+        state.voter_since = long_ago = now - MAX_REJOIN_DELAY_MS
         # Nodes that were all asked at the same time would be asked again at the same time.
         longest_ms = process.config.node_timeout_ms // 2
         # In the order in which they lie in memory, all of them are read much faster.
@@ -45,6 +48,9 @@ def start_connected(world: World) -> None:
             node.stored = stored[node.node_id]
             node.pong_received_at = now - int(longest_ms * world.rng.random())
             node.flags |= NodeFlag.EXTENSIONS_SUPPORTED
+            node.suspects_on_refusal = other.config.suspect_on_refusal
+            node.prefers_restart = other.config.prefers_restart
+            node.promised_at = long_ago
             node.link = _link(process, here, node, now)
             node.inbound = _link(process, -here, node, now)
             # The other one may have yet to start, but it will do so as often as this one.

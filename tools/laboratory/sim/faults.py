@@ -86,7 +86,9 @@ class Faults:
         self.log.append(strike)
         return strike
 
-    def _until_healed(self, words: str, undo: Callable[[], None], shortest_ms: int = 1) -> None:
+    def _until_healed(
+        self, words: str, undo: Callable[[], None], shortest_ms: int = 1, spread_ms: int = 0
+    ) -> None:
         """Ends a fault some time later."""
         world, era = self.world, self.era
         strike = self.note(words, lasts=True)
@@ -100,7 +102,7 @@ class Faults:
                 world.active_faults -= 1
                 world.disturb()
 
-        length_ms = shortest_ms + self.rng.randrange(2 * world.options.fault_length_ms)
+        length_ms = shortest_ms + self.rng.randrange(spread_ms or 2 * world.options.fault_length_ms)
         world.queue.push(world.queue.now + length_ms, end, None, None)
 
     def _any(self) -> Process:
@@ -132,10 +134,13 @@ class Faults:
         self._until_healed(words, lambda: self.world.revive(process))
 
     def do_power(self) -> None:
-        """A machine is off for a while."""
+        """A machine is off for a while; one that is shut down closes its connections first."""
         process = self._maybe_live()
-        if process is not None:
-            self._kill(process, power=True)
+        if process is None:
+            return
+        closes_links = self.world.options.suspect_on_refusal and self.rng.random() < 0.3
+        self._kill(process, power=not closes_links)
+        process.has_power = False
 
     def do_pause(self) -> None:
         """A process stands still."""
@@ -208,6 +213,65 @@ class Faults:
             self._until_healed(f"move {other.name}", lambda: self.world.revive(other))
         self._until_healed(f"move {process.name}", lambda: self.world.revive(process))
 
+    def do_restart(self) -> None:
+        """A supervisor starts a dead process again, which may take a while to load its data."""
+        process = self._maybe_live(primary=True if self.rng.random() < 0.7 else None)
+        if process is None:
+            return
+        self.world.kill(process)
+
+        def loaded() -> None:
+            process.is_loading = False
+
+        def start() -> None:
+            if self.rng.random() < 0.3:
+                process.is_loading = True
+                self._until_healed(f"load {process.name}", loaded)
+            self.world.revive(process)
+
+        self._until_healed(f"restart {process.name}", start, spread_ms=self.rng.choice((200, 1000)))
+
+    def do_port(self) -> None:
+        """A node comes back with another bus port.
+
+        Only one node ever does, because two that moved at once might not find each other again.
+        """
+        process = next((p for p in self.world.processes if p.bus_port), None) or self._any()
+        if process.is_up:
+            self._kill(process)
+            self.world.rebind(process)
+
+    def do_proxy(self) -> None:
+        """A node's proxy dies and refuses all others, or the node dies and its proxy hides that."""
+        process = self._maybe_live()
+        if process is None:
+            return
+        if self.rng.random() < 0.5:
+            ways = [(other, process) for other in self.world.processes if other is not process]
+            admit = self.world.network.reject_all(ways, resets=True)
+            self._until_healed(f"proxy of {process.name} down", admit)
+            return
+        process.has_proxy = True
+        self.world.kill(process)
+
+        def start() -> None:
+            process.has_proxy = False
+            self.world.revive(process)
+
+        self._until_healed(f"kill {process.name} behind a proxy", start)
+
+    def do_shutdown(self) -> None:
+        """All nodes are stopped one by one, quickly or slowly, and come back in any order."""
+        world, era = self.world, self.era
+        gap_ms = self.rng.choice((5, 50, 300))
+
+        def stop(process: Process, nothing: None) -> None:
+            if era == self.era and process.is_up:
+                self._kill(process)
+
+        for rank, process in enumerate(self.rng.sample(world.processes, len(world.processes))):
+            world.queue.push(world.queue.now + rank * gap_ms, stop, process, None)
+
     def do_double(self) -> None:
         """A primary dies, and its successor soon dies as well."""
         self.do_kill()
@@ -251,6 +315,22 @@ class Faults:
         if one is not other:
             ways = [(one.index, other.index), (other.index, one.index)]
             self._cut(f"cut {one.name} {other.name}", ways)
+
+    def do_reject(self) -> None:
+        """A firewall refuses connections between one or two nodes and some or all of the others."""
+        rng, processes = self.rng, self.world.processes
+        inside = {self._maybe_live(primary=True) or self._any()}
+        if rng.random() < 0.3:
+            inside.add(self._any())
+        share = rng.choice((1, 1, 0.7))
+        outside = [p for p in processes if p not in inside and rng.random() < share]
+        inwards = [(other, one) for one in processes if one in inside for other in outside]
+        outwards = [(one, other) for other, one in inwards]
+        both = inwards + outwards
+        word, ways = rng.choice((("to", inwards), ("from", outwards), *[("around", both)] * 3))
+        names = " ".join(p.name for p in processes if p in inside)
+        admit = self.world.network.reject_all(ways, resets=rng.random() < 0.8)
+        self._until_healed(f"reject {word} {names}", admit)
 
     def do_slow(self) -> None:
         """All packets of a node are late."""

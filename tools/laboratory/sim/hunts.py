@@ -108,6 +108,9 @@ EMPTY_PRIMARIES: Final[Mapping[str, object]] = {
     "stays_calm": False,
 }
 
+#: The runs of `crashes.py`.
+CRASHES: Final[Mapping[str, object]] = {"crashes": True}
+
 HUNTS: Final[Mapping[str, Hunt]] = {
     "raise_epoch_without_slots": Hunt("truth", 60),
     "update_with_unclaimed_slots": Hunt(
@@ -140,7 +143,7 @@ HUNTS: Final[Mapping[str, Hunt]] = {
     "two_manual_failovers": Hunt("manual", 20),
     "wait_for_gossip_quorum": Hunt("failure", 40),
     "no_backoff": Hunt("reconnects", 20),
-    "never_arm_ping": Hunt("failure", 10),
+    "never_arm_ping": Hunt("failure", 10, {"suspect_on_refusal": False}),
     "trust_wrong_identity": Hunt("identity", 20),
     "vote_before_sync": Hunt("durability", 10),
     "vote_twice": Hunt("votes", 10),
@@ -151,4 +154,47 @@ HUNTS: Final[Mapping[str, Hunt]] = {
     "trust_old_promises": Hunt("minority", 20, CUT_AGAIN),
     "serve_empty": Hunt("lost-writes", 10, EMPTY_PRIMARIES),
     "break_promises": Hunt("minority", 40, CUT_AGAIN),
+    "suspect_on_any_failure": Hunt(
+        "early",
+        60,
+        {
+            **CRASHES,
+            "faults": ("power",),
+            "fault_length_ms": 2_000,
+            "node_timeout_ms": 2_000,
+            "reports_unreachable": True,
+        },
+    ),
+    "suspect_despite_link": Hunt("early", 20, CRASHES),
+    "suspect_beside_redis": Hunt("early", 40, CRASHES),
+    "suspect_the_awaited": Hunt("early", 20, CRASHES),
+    "suspect_into_minority": Hunt("early", 20, CRASHES),
+    "serve_while_rejected": Hunt("drill", 20, CRASHES),
+    "keep_early_failure": Hunt("drill", 40, CRASHES),
+    "stop_cluster_early": Hunt("early", 20, CRASHES),
+    "elect_early_from_behind": Hunt(
+        "early",
+        60,
+        {
+            **CRASHES,
+            "faults": ("kill", "wipe"),
+            "fault_length_ms": 300,
+            "full_sync_ms": 3_000,
+            "replica_validity_factor": 0,
+        },
+    ),
+    "give_up_replica_early": Hunt("drill", 40, CRASHES),
+    "refusal_ends_promise": Hunt(
+        "minority",
+        60,
+        {
+            **CRASHES,
+            "faults": ("reject",),
+            "fault_interval_ms": 400,
+            "fault_length_ms": 200,
+            "node_timeout_ms": 2_000,
+            "safety_ms": 8_000,
+        },
+    ),
+    "promise_needs_silence": Hunt("drill", 40, CRASHES),
 }

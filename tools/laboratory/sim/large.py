@@ -30,7 +30,7 @@ def large_options(seed: int, node_count: int, fixed: Mapping[str, object]) -> Ru
         latency_ms=1,
         jitter_ms=2,
         loss_percent=0,
-        refuses_at_once=True,
+        reports_unreachable=True,
         clock_skew_ppm=100,
         through_wire=False,
         write_interval_ms=50,
@@ -41,6 +41,9 @@ def large_options(seed: int, node_count: int, fixed: Mapping[str, object]) -> Ru
         fault_length_ms=timeout_ms,
         faults=(),
         kill_share=0.1,
+        suspect_on_refusal=True,
+        mixed_count=0,
+        awaited_count=0,
         starts_connected=True,
         stays_calm=True,
     )

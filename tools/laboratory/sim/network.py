@@ -5,8 +5,9 @@
 * In a direction that is cut, packets wait. When it heals, they arrive, unless the connection has
   ended in the meantime. No node is told about a cut.
 * Sending on a connection that the other end has forgotten results in a reset.
-* A connection to a dead process is refused at once. One to a machine that is off, or across a cut,
-  never completes.
+* A connection is refused at once if no process listens at the port, or if a firewall rejects it.
+  One to a machine that is off, or across a cut, gets no answer. A proxy in front of a dead process
+  accepts it, and closes it.
 """
 
 from collections.abc import Callable, Sequence
@@ -33,6 +34,9 @@ class Peer:
     has_power: bool = field(default=True, init=False)
     is_paused: bool = field(default=False, init=False)
     is_deaf: bool = field(default=False, init=False)
+    has_proxy: bool = field(default=False, init=False)
+    #: Where it listens, if that matters.
+    bus_port: int | None = field(default=None, init=False)
     #: How often it was started.
     boot: int = field(default=0, init=False)
     #: What arrives while it is paused.
@@ -100,12 +104,16 @@ class Network:
     #: Share of packets that TCP has to send again, which makes them late.
     loss_percent: int = 0
     #: Whether a machine that is off is found missing at once, or only by silence.
-    refuses_at_once: bool = True
+    reports_unreachable: bool = True
     #: What becomes of a message on its way; None if it is lost.
     through: Callable[[Peer, Peer, Any], Any] | None = None
     addresses: dict[str, Peer] = Factory(dict)
     #: How many faults cut the way from one node to another.
     cuts: dict[tuple[int, int], int] = Factory(dict)
+    #: The directions in which a firewall refuses new connections, once for each fault.
+    rejects: list[tuple[int, int]] = Factory(list)
+    #: Who was refused at which address, and has not been accepted there since.
+    refused: set[tuple[int, str]] = Factory(set)
     slow_ms: dict[int, int] = Factory(dict)
     stalled: list[Pipe] = Factory(list)
     message_count: int = 0
@@ -140,8 +148,27 @@ class Network:
 
         return heal
 
+    def is_rejected(self, source: Peer, target: Peer) -> bool:
+        """Whether a firewall refuses connections from one to the other."""
+        return (source.index, target.index) in self.rejects
+
+    def reject_all(self, ways: Sequence[tuple[Peer, Peer]], *, resets: bool) -> Callable[[], None]:
+        """Refuse new connections, and perhaps reset the open ones; returns what ends that."""
+        for source, target in ways:
+            self.rejects.append((source.index, target.index))
+            for link_id, pipe in list(source.pipes.items()):
+                if resets and link_id > 0 and pipe.target is target:
+                    self.reset(source, link_id)
+
+        def admit() -> None:
+            for source, target in ways:
+                self.rejects.remove((source.index, target.index))
+
+        return admit
+
     def heal_all(self) -> None:
         """Ends all faults of the network."""
+        self.rejects.clear()
         self.cuts.clear()
         self.slow_ms.clear()
         self.flush_stalled()
@@ -173,17 +200,19 @@ class Network:
 
     # ---- connections ----
 
-    def connect(self, process: Peer, link_id: inputs.LinkId, ip: str) -> None:
+    def connect(
+        self, process: Peer, link_id: inputs.LinkId, ip: str, port: int | None = None
+    ) -> None:
         """Begins to connect."""
         process.connecting[link_id] = []
         boot, target = process.boot, self.addresses.get(ip)
         if target is None or not target.has_power:
-            if self.refuses_at_once:
+            if self.reports_unreachable:
                 when = self.queue.now + UNREACHABLE_MS
                 self.queue.push(when, self._fail, process, (boot, link_id))
             return
         when = self.queue.now + self.delay_ms(process, target) + self.delay_ms(target, process)
-        self.queue.push(when, self._connected, process, (boot, link_id, target))
+        self.queue.push(when, self._connected, process, (boot, link_id, target, ip, port))
 
     def _fail(self, process: Peer, what: tuple[int, inputs.LinkId]) -> None:
         boot, link_id = what
@@ -191,17 +220,23 @@ class Network:
             del process.connecting[link_id]
             process.receive(inputs.LinkFailed(link_id))
 
-    def _connected(self, process: Peer, what: tuple[int, inputs.LinkId, Peer]) -> None:
-        boot, link_id, target = what
+    def _connected(
+        self, process: Peer, what: tuple[int, inputs.LinkId, Peer, str, int | None]
+    ) -> None:
+        boot, link_id, target, ip, port = what
         if process.boot != boot or link_id not in process.connecting or not target.has_power:
             return
         if self.is_cut(process, target) or self.is_cut(target, process):
             return
         waiting = process.connecting.pop(link_id)
-        if not target.is_up:
-            process.receive(inputs.LinkFailed(link_id))
+        is_listening = target.is_up and target.bus_port in (None, port)
+        if self.is_rejected(process, target) or not (is_listening or target.has_proxy):
+            self.refused.add((process.index, ip))
+            process.receive(inputs.LinkFailed(link_id, is_refused=True))
             return
-        if target.is_deaf:
+        if not process.is_paused:
+            self.refused.discard((process.index, ip))
+        if target.is_deaf or not is_listening:
             process.receive(inputs.LinkEstablished(link_id, process.ip))
             process.receive(inputs.LinkClosed(link_id))
             return

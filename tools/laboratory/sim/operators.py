@@ -11,7 +11,7 @@ from ....gossip import commands
 from .clients import SLOTS_PER_PRIMARY
 from .data import DataChange
 from .process import Process
-from .world import BUS_PORT, PORT, World
+from .world import PORT, World
 
 MAX_STEP_MS: Final = 400
 GIVE_UP_CHANCE: Final = 0.04
@@ -186,7 +186,7 @@ class Operators:
             ]
         lost = [process for process in live if process not in found]
         for process in lost:
-            self._order(live[0], commands.MeetNode(process.ip, PORT, BUS_PORT))
+            self._order(live[0], commands.MeetNode(process.ip, PORT, process.config.cport))
         return bool(lost)
 
     def _give_orphans(self) -> bool:
@@ -226,4 +226,4 @@ class Operators:
 def _knows(process: Process, other: Process) -> bool:
     """Whether a node knows where another one lives."""
     node = process.core.state.nodes.get(other.node_id)
-    return node is not None and node.has_address and node.ip == other.ip
+    return node is not None and (node.ip, node.cport) == (other.ip, other.config.cport)

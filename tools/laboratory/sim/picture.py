@@ -112,6 +112,8 @@ def as_html(svg: str, run: Run) -> str:
 def _maybe_words(world: World, event: events.Event) -> str | None:
     """What a node decided; None if that is no part of the story."""
     match event:
+        case events.NodeRefuses(node_id):
+            return f"is refused by {world.name_of(node_id)}"
         case events.NodeSuspected(node_id):
             return f"suspects that {world.name_of(node_id)} has failed"
         case events.NodeFailed(node_id, via):

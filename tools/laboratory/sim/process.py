@@ -187,7 +187,7 @@ class Process(Peer):
             world.network.send(self, send.link_id, send.message)
         for order in outputs.links:
             if isinstance(order, Connect):
-                world.network.connect(self, order.link_id, order.ip)
+                world.network.connect(self, order.link_id, order.ip, order.cport)
             else:
                 world.network.close(self, order.link_id)
 

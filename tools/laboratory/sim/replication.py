@@ -20,6 +20,8 @@ def maybe_source(process: Process, network: Network) -> Process | None:
         return None
     if network.is_cut(process, source) or network.is_cut(source, process):
         return None
+    if network.is_rejected(process, source):
+        return None
     if source.primary_id is not None and not source.is_synced:
         return None
     if source.core.state.must_compare_data:

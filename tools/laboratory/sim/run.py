@@ -1,6 +1,6 @@
 """One simulated run. It has these phases:
 
-1. start: a cluster that has just been started must settle.
+1. start: a cluster that has just been started must settle. A drill may follow (`drills.py`).
 2. safety: faults, operators and clients are active, and no promise may be broken.
 3. liveness: all faults end, all nodes are up, and the cluster must settle within a time limit.
 4. kill: some primaries die in a calm network, and their replicas must take over within a time
@@ -18,6 +18,7 @@ from .bugs import BUGS
 from .checkers import all_checkers
 from .clients import SimulatedClients
 from .connected import start_connected
+from .drills import DRILLS
 from .faults import Faults
 from .planting import planted
 from .process import Process
@@ -119,9 +120,13 @@ class Run:
         patience_ms = options.patience_ms
         # All names are known, so it takes connecting, pinging, and the delay of new primaries.
         self._begin("start")
-        world.run(1_000)
+        world.run(0 if options.drill else 1_000)
         self._settle(4 * patience_ms + 4_000 + options.full_sync_ms)
         self.clients.start()
+        if options.drill:
+            self._begin("drill")
+            world.disturb()
+            DRILLS[options.drill](world, self.faults)
         if not options.stays_calm and options.faults:
             self._begin("safety")
             self.faults.start(options.safety_ms)

@@ -31,7 +31,14 @@ FAULTS: Final[Mapping[str, str]] = {
     "replicate": "an operator has a replica follow another primary",
     "publish": "messages are passed on over the bus",
     "double": "a primary dies soon after it was elected",
+    "reject": "a firewall refuses connections, in one direction or both; open ones may survive",
+    "restart": "a supervisor restarts a process within a second; it may then load for a while",
+    "proxy": "a node is behind a proxy, and either of them dies",
+    "port": "a node comes back with another bus port",
+    "shutdown": "all nodes are stopped one by one, and started again",
 }
+#: The faults that were made for `gossip/refusal.py`.
+REFUSAL_FAULTS: Final = ("reject", "restart", "proxy", "port", "shutdown")
 
 #: Elections count with at least a second, whatever the timeout.
 T_MIN_MS: Final = 1_000
@@ -56,7 +63,7 @@ class RunOptions:
     #: Share of packets that TCP has to send again, which makes them late.
     loss_percent: int
     #: Whether a machine that is off is found missing at once, or only by silence.
-    refuses_at_once: bool
+    reports_unreachable: bool
     clock_skew_ppm: int
     #: How long a file that was not synced may be lost in a crash.
     flush_ms: int
@@ -76,6 +83,13 @@ class RunOptions:
     #: Whether there is no safety phase: the kill comes to a cluster that was never disturbed.
     stays_calm: bool = False
     replicas_vote: bool = False
+    suspect_on_refusal: bool = False
+    #: How many nodes, from the last one, do not know that rule, like Redis.
+    mixed_count: int = 0
+    #: How many nodes, from the first one, prefer a restart to an early failover.
+    awaited_count: int = 0
+    #: One of `drills.DRILLS`, which precedes the faults.
+    drill: str = ""
     #: One of `bugs.BUGS`, which the core has during this run.
     bug: str = ""
 
@@ -107,7 +121,7 @@ def draw(seed: int, fixed: Mapping[str, object] | None = None) -> RunOptions:
     replica_count = rng.randrange(primary_count, primary_count + 3)
     timeout_ms = rng.choice((500, 500, 1_000, 1_000, 2_000))
     # With others at the same time, it would excuse the loss of nearly everything.
-    kinds = [kind for kind in FAULTS if kind != "empty"]
+    kinds = [kind for kind in FAULTS if kind != "empty" and kind not in REFUSAL_FAULTS]
     faults = rng.sample(kinds, rng.randrange(2, 7))
     options = RunOptions(
         seed=seed,
@@ -123,7 +137,7 @@ def draw(seed: int, fixed: Mapping[str, object] | None = None) -> RunOptions:
         latency_ms=rng.choice((1, 1, 5, 20)),
         jitter_ms=rng.choice((0, 2, 10, 60)),
         loss_percent=rng.choice((0, 0, 1, 5)),
-        refuses_at_once=rng.random() < 0.5,
+        reports_unreachable=rng.random() < 0.5,
         clock_skew_ppm=rng.choice((0, 100, 10_000)),
         flush_ms=rng.choice((0, 100, 1_000, 10_000)),
         through_wire=rng.random() < 0.1,
@@ -137,7 +151,16 @@ def draw(seed: int, fixed: Mapping[str, object] | None = None) -> RunOptions:
         kill_share=rng.choice((0.0, 0.0, 0.2, 0.4, 0.49)),
         stays_calm=rng.random() < 0.05,
     )
-    return with_fixed(options, fixed or {})
+    fixed = fixed or {}
+    if fixed.get("suspect_on_refusal", rng.random() < 0.8):
+        options = evolve(
+            options,
+            suspect_on_refusal=True,
+            mixed_count=rng.choice((0,) * 9 + (1,)),
+            awaited_count=rng.choice((0,) * 8 + (1, 3)),
+            faults=(*options.faults, *rng.sample(REFUSAL_FAULTS, rng.randrange(2))),
+        )
+    return with_fixed(options, fixed)
 
 
 def with_fixed(options: RunOptions, fixed: Mapping[str, object]) -> RunOptions:

@@ -57,7 +57,7 @@ class World:
             options.latency_ms,
             options.jitter_ms,
             options.loss_percent,
-            options.refuses_at_once,
+            options.reports_unreachable,
             _through_wire if options.through_wire else None,
         )
         self.numbers = NodeBits()
@@ -172,6 +172,9 @@ class World:
             replicas_vote=options.replicas_vote,
             require_full_coverage=options.require_full_coverage,
             ping_interval_ms=options.ping_interval_ms,
+            suspect_on_refusal=options.suspect_on_refusal
+            and index < options.node_count - options.mixed_count,
+            prefers_restart=index < options.awaited_count,
         )
         skew = options.clock_skew_ppm
         clock = Clocks(rng.randrange(10_000_000), rng.randrange(-skew, skew + 1))
@@ -248,11 +251,16 @@ class World:
         if self.options.announces_address:
             process.config = evolve(process.config, announce_ip=ip)
 
+    def rebind(self, process: Process) -> None:
+        """A process that is down gets another bus port."""
+        process.bus_port = process.config.cport + 1
+        process.config = evolve(process.config, cport=process.bus_port)
+
     def heal(self) -> None:
         """All faults end, all nodes live."""
         self.network.heal_all()
         for process in self.processes:
-            process.is_deaf = False
+            process.is_deaf = process.has_proxy = process.is_loading = False
             self.resume(process)
             self.revive(process)
         self.active_faults = 0
@@ -268,12 +276,17 @@ class World:
         """Whether anything can come to a node from another one: any data counts as life."""
         if not other.is_working:
             return False
-        return not self.network.is_cut(one, other) or not self.network.is_cut(other, one)
+        network = self.network
+        is_rejected = network.is_rejected(one, other) and network.is_rejected(other, one)
+        if is_rejected and not any(pipe.target is other for pipe in one.pipes.values()):
+            return False
+        return not network.is_cut(one, other) or not network.is_cut(other, one)
 
     def reaches_quorum(self, process: Process) -> bool:
         """Whether a node hears from a majority of those that it takes for voters."""
         state = process.core.state
-        if not self.network.cuts and len(state.voters) - len(self.stopped) >= state.quorum:
+        is_whole = not (self.network.cuts or self.network.rejects)
+        if is_whole and len(state.voters) - len(self.stopped) >= state.quorum:
             return True
         heard = sum(
             node_id == process.node_id or self.hears(process, self.by_id[node_id])

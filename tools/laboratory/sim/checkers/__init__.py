@@ -10,6 +10,7 @@ from .base import Checker
 from .collisions import Collisions
 from .convergence import Chains, Service, SlotOwner, Views
 from .durability import Durability
+from .early import EarlySuspicion
 from .elections import Elections
 from .epochs import Epochs
 from .failure import Failure
@@ -35,6 +36,7 @@ CHECKERS: Final[tuple[type[Checker], ...]] = (
     LatePackets,
     Elections,
     Failure,
+    EarlySuspicion,
     ManualFailovers,
     Collisions,
     Refusals,

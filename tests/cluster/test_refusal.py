@@ -1,0 +1,48 @@
+"""Real servers replace a primary whose port refuses connections, long before the node timeout."""
+
+import pytest
+
+from clustrio.node.cluster.options import gossip_config
+from clustrio.tools.local.cluster import LocalCluster
+
+from ..node.harness import MemoryNode
+
+#: Far longer than any wait below, so the timeout cannot be what ends it.
+TIMEOUT_MS = 600_000
+
+
+@pytest.mark.slow
+def test_a_crash_and_a_rejecting_firewall_need_no_timeout() -> None:
+    with LocalCluster(mode="processes", node_timeout_ms=TIMEOUT_MS, presets=False) as cluster:
+        first, second = cluster.nodes[:2]
+        cluster.kill(first)
+        cluster.wait_for_failover(first)
+        assert "refuses connections" in second.log()
+        cluster.reject(second)
+        cluster.wait_for_failover(second)
+        assert second.own_line().slots
+        cluster.heal()
+        cluster.wait_for(lambda: not second.own_line().slots)
+
+
+@pytest.mark.parametrize(
+    ("settings", "suspects", "is_awaited"),
+    [
+        ({}, True, False),
+        ({"cluster_suspect_on_refusal": "no"}, False, False),
+        ({"appendonly": True}, True, False),
+        ({"appendfsync": "always"}, True, False),
+        ({"appendonly": True, "appendfsync": "always"}, True, True),
+        (
+            {"appendonly": True, "appendfsync": "always", "cluster_suspect_on_refusal": "yes"},
+            True,
+            False,
+        ),
+        ({"cluster_durable": True, "cluster_suspect_on_refusal": "yes"}, True, True),
+    ],
+)
+def test_who_is_waited_for(settings: dict[str, object], suspects: bool, is_awaited: bool) -> None:
+    config = MemoryNode().machine.config
+    vars(config).update(settings)
+    derived = gossip_config(config, 16_379)
+    assert (derived.suspect_on_refusal, derived.prefers_restart) == (suspects, is_awaited)

@@ -1,0 +1,49 @@
+"""The settings of `clustrio sim --crashes`: short runs that are dense in refused connections.
+
+The cluster is small and connected from the beginning, so nearly all of the time goes into faults.
+A drill comes first (see `drills.py`). Some clusters have primaries without a replica, or a single
+shard in which replicas vote.
+"""
+
+import random
+from collections.abc import Mapping
+from typing import Final
+
+from attrs import evolve
+
+from .drills import DRILLS
+from .swarm import FAULTS, REFUSAL_FAULTS, RunOptions, draw, with_fixed
+
+#: Primaries, and nodes in all.
+SHAPES: Final = ((3, 4), (3, 4), (3, 4), (3, 5), (3, 5), (3, 6), (2, 4), (1, 3), (1, 4))
+#: Faults that meet the new ones in interesting ways; one of them is added to each run.
+OTHERS: Final = ("kill", "power", "pause", "isolate", "pair", "oneway", "reset", "move", "double")
+
+
+def crash_options(seed: int, fixed: Mapping[str, object]) -> RunOptions:
+    """The options of such a run."""
+    rng = random.Random(f"crashes {seed}")
+    primary_count, node_count = rng.choice(SHAPES)
+    timeout_ms = rng.choice((500, 1_000, 1_000, 2_000))
+    faults = {*rng.sample(REFUSAL_FAULTS, rng.randrange(1, 4)), rng.choice(OTHERS)}
+    options = evolve(
+        draw(seed),
+        node_count=node_count,
+        primary_count=primary_count,
+        replicas_vote=primary_count == 1,
+        node_timeout_ms=timeout_ms,
+        ping_interval_ms=timeout_ms // 2,
+        suspect_on_refusal=True,
+        through_wire=rng.random() < 0.02,
+        write_interval_ms=50,
+        full_sync_ms=rng.choice((100, 300)),
+        safety_ms=2_000,
+        fault_interval_ms=rng.choice((200, 400)),
+        fault_length_ms=rng.choice((200, 500, timeout_ms)),
+        faults=tuple(kind for kind in FAULTS if kind in faults),
+        kill_share=0.0,
+        starts_connected=True,
+        stays_calm=False,
+        drill=rng.choice(tuple(DRILLS)),
+    )
+    return with_fixed(options, fixed)
