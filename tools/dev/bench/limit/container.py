@@ -57,9 +57,19 @@ def _control_group(limit_bytes: int) -> Iterator[Path]:
             group.rmdir()
 
 
+def _counters(path: Path) -> dict[str, int]:
+    return {name: int(count) for name, count in map(str.split, path.read_text().splitlines())}
+
+
 def _kill_count(group: Path) -> int:
     (path,) = [*group.glob("memory.oom_control"), *group.glob("memory.events")]
-    return int(dict(line.split() for line in path.read_text().splitlines())["oom_kill"])
+    return _counters(path)["oom_kill"]
+
+
+def _memory_in(group: Path) -> int:
+    """Without the cache of files, which fills the rest."""
+    counters = _counters(group / "memory.stat")
+    return counters["anon" if "anon" in counters else "rss"] + counters["shmem"]
 
 
 def _chores(trial: Trial, done: Counter[str]) -> Generator[None, None, None]:
@@ -118,7 +128,7 @@ def survive(
             trial.configure("maxmemory", maxmemory)
             trial.scale = Scale(int(trial.info("memory")["maxmemory"]))
             started_s = time.monotonic()
-            with watched_memory(trial.server.pid) as samples:
+            with watched_memory(lambda: _memory_in(group)) as samples:
                 try:
                     _churn(trial, started_s + seconds, done, held, tell)
                 except (OSError, StartError, CallError):

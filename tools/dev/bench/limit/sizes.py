@@ -31,9 +31,9 @@ def _fill(trial: Trial, load: Load) -> Writer:
 
 
 def _peak(action: Callable[[Trial], None], trial: Trial) -> list[float]:
-    with watched_memory(trial.server.pid) as samples:
+    with watched_memory(trial.grown_bytes) as samples:
         action(trial)
-    return [(max(samples) - trial.empty_bytes) / trial.scale.limit_bytes]
+    return [max(samples) / trial.scale.limit_bytes]
 
 
 def _write_in_turn(sequence: Sequence[Load], policy: str, trial: Trial) -> None:

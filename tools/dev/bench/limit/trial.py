@@ -84,14 +84,14 @@ def memory_of(pid: int) -> int:
 
 
 @contextmanager
-def watched_memory(pid: int) -> Iterator[list[int]]:
-    """Samples of the memory of a process, until the block or the process ends."""
-    samples, is_over = [memory_of(pid)], threading.Event()
+def watched_memory(measure: Callable[[], int]) -> Iterator[list[int]]:
+    """Samples of memory, until the block or the process ends."""
+    samples, is_over = [measure()], threading.Event()
 
     def watch() -> None:
         with suppress(ProcessLookupError, FileNotFoundError):
             while not is_over.wait(0.02):
-                samples.append(memory_of(pid))
+                samples.append(measure())
 
     thread = threading.Thread(target=watch)
     thread.start()
