@@ -110,8 +110,9 @@ def _measure(rows: Sequence[Row], servers: Servers, scale: Scale) -> Iterator[Li
                 with Trial(command, scale) as trial:
                     found[name] = row.measure(trial)
             except CallError as refusal:
-                if command == CLUSTRIO or "unknown command" not in str(refusal):
+                if command == CLUSTRIO:
                     raise
+                _tell(f"    {name} is left out: {str(refusal).partition(', with args')[0]}")
                 continue
             shown = ", ".join(map(_number, found[name]))
             _tell(f"    {name}: {shown} (measured in {time.monotonic() - started_s:.0f} s)")
