@@ -27,6 +27,7 @@ _SLACK_PART: Final = 32
 _SLACK_BYTES: Final = 4 * _MB
 #: Within the limit, free memory is returned if it may be this part of the process.
 _TRIMMED_PART: Final = 4
+_RETRY_MS: Final = 10_000
 #: The data gives up at most this part of the limit, so that a leak cannot empty the cache.
 _UNACCOUNTED_PART: Final = 2
 #: No key is evicted for memory that is gone sooner, such as a large reply.
@@ -85,6 +86,8 @@ class ResidentMemory:
         self._eviction = eviction
         #: The least memory that nobody has counted, since free memory was last returned.
         self._least_bytes = 0
+        #: Whether garbage was waiting during the last trim, and when to try again in any case.
+        self._was_early, self._retry_ms = False, 0
         #: The recent times, each with the memory that nobody had counted then.
         self._recent: deque[tuple[int, int]] = deque()
 
@@ -92,18 +95,24 @@ class ResidentMemory:
         used_bytes = self._kernel.keyspace.budget.used_bytes
         return resident_bytes - used_bytes - self._eviction.overhead_bytes
 
-    def should_trim(self, resident_bytes: int) -> bool:
+    def should_trim(self, resident_bytes: int, now_ms: int) -> bool:
         """Whether to return free memory now; `resident_bytes` excludes the empty node."""
+        is_freeing, limit_bytes = self._kernel.garbage.is_busy, self._eviction.limit_bytes
+        slack_bytes = _slack_bytes(limit_bytes)
+        is_above = limit_bytes >= _LIMIT_MIN_BYTES and resident_bytes > limit_bytes + slack_bytes
+        # What was in use during the last trim may be free now, without any figure having changed.
+        if (self._was_early and not is_freeing) or (is_above and now_ms >= self._retry_ms):
+            self._least_bytes, self._was_early = min(0, self._least_bytes), False
         uncounted_bytes = self._uncounted_bytes(resident_bytes)
         self._least_bytes = min(self._least_bytes, uncounted_bytes)
-        grown_bytes, limit_bytes = uncounted_bytes - self._least_bytes, self._eviction.limit_bytes
-        slack_bytes = _slack_bytes(limit_bytes)
-        if limit_bytes >= _LIMIT_MIN_BYTES and resident_bytes > limit_bytes + slack_bytes:
-            return grown_bytes > slack_bytes
+        grown_bytes = uncounted_bytes - self._least_bytes
         # Trimming holds up every client that needs the heap of C, for some microseconds per hole.
         # So within the limit, it waits until much has been freed, and the holes have merged.
         is_much = grown_bytes > max(_SLACK_BYTES, resident_bytes // _TRIMMED_PART)
-        return is_much and not self._kernel.garbage.is_busy
+        if not (grown_bytes > slack_bytes if is_above else is_much and not is_freeing):
+            return False
+        self._was_early, self._retry_ms = is_freeing, now_ms + _RETRY_MS
+        return True
 
     def note_trimmed(self, resident_bytes: int) -> None:
         """Free memory has been returned, and this is left."""

@@ -99,11 +99,11 @@ class MemoryWatch:
                 await trio.sleep(_BUSY_PAUSE_S)
             else:
                 await until_tick()
-            if self._resident.should_trim(grown_bytes()) and monotonic() >= may_trim_s:
+            if monotonic() >= may_trim_s and self._resident.should_trim(grown_bytes(), _now_ms()):
                 took_s = await self._run_trim()
                 may_trim_s = monotonic() + _TRIM_REST * took_s
                 self._resident.note_trimmed(grown_bytes())
-            self._resident.adjust_budget(grown_bytes(), int(monotonic() * 1000))
+            self._resident.adjust_budget(grown_bytes(), _now_ms())
 
     async def _run_trim(self) -> float:
         """Clients are served meanwhile, unless they need the heap of C."""
@@ -112,6 +112,10 @@ class MemoryWatch:
         except RuntimeError:
             # The system grants no more threads, perhaps for lack of memory.
             return _timed(self._trim)
+
+
+def _now_ms() -> int:
+    return int(monotonic() * 1000)
 
 
 def _timed(function: Callable[[], object]) -> float:

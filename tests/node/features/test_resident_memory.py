@@ -121,15 +121,30 @@ def test_no_write_is_refused_for_uncounted_memory() -> None:
 
 def test_free_memory_is_returned_when_the_uncounted_part_has_grown() -> None:
     resident = MemoryNode().machine.parts[ResidentMemory]
-    assert not resident.should_trim(3 * MB)
-    assert resident.should_trim(50 * MB)
+    assert not resident.should_trim(3 * MB, 0)
+    assert resident.should_trim(50 * MB, 0)
     resident.note_trimmed(40 * MB)
-    assert not any(resident.should_trim(size_mb * MB) for size_mb in (43, 20))
-    assert resident.should_trim(30 * MB)
+    assert not any(resident.should_trim(size_mb * MB, 0) for size_mb in (43, 20))
+    assert resident.should_trim(30 * MB, 0)
 
 
 def test_only_a_process_above_its_limit_trims_for_a_small_gain() -> None:
     resident = MemoryNode(maxmemory="100mb").machine.parts[ResidentMemory]
+    assert resident.should_trim(200 * MB, 0)
     resident.note_trimmed(90 * MB)
-    assert not resident.should_trim(103 * MB)
-    assert resident.should_trim(105 * MB)
+    assert not resident.should_trim(103 * MB, 0)
+    assert resident.should_trim(105 * MB, 0)
+
+
+def test_a_trim_is_repeated_if_it_came_before_the_memory_was_free() -> None:
+    node = MemoryNode(maxmemory="100mb")
+    resident = node.machine.parts[ResidentMemory]
+    node.send(*(("SET", number, "") for number in range(1000)), ("FLUSHALL", "ASYNC"))
+    assert resident.should_trim(110 * MB, 0)
+    resident.note_trimmed(110 * MB)
+    assert not resident.should_trim(110 * MB, 100)
+    node.tick()
+    assert resident.should_trim(110 * MB, 200)
+    resident.note_trimmed(110 * MB)
+    # Nobody reports that a buffer has been freed.
+    assert [resident.should_trim(110 * MB, now_ms) for now_ms in (9000, 11_000)] == [False, True]

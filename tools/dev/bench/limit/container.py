@@ -17,7 +17,7 @@ from typing import Final
 from ....common.wire import CallError
 from ....local.server_process import StartError
 from . import loads
-from .loads import Writer, strings
+from .loads import strings
 from .trial import MB, Scale, Trial, wait_until, watched_memory
 
 _LOADS: Final = (
@@ -99,7 +99,7 @@ def _churn(
     with closing(_chores(trial, done)) as chores:
         for turn, load in zip(count(), cycle(_LOADS)):
             # Each turn has new keys.
-            with closing(Writer(trial.server.port, load, turn % 90 * 1_000_000)) as writer:
+            with closing(trial.writer(load, turn % 90 * 1_000_000)) as writer:
                 for _ in range(100):
                     writer.send_bytes(trial.scale.limit_bytes / 80)
                     next(chores)

@@ -3,6 +3,7 @@
 A batch of requests is encoded once, and only its number is replaced before each use.
 """
 
+import re
 from base64 import b64encode
 from collections.abc import Callable
 from random import Random
@@ -109,8 +110,9 @@ SKETCHES: Final = (
 class Writer:
     """Sends a load in several pipelines; raises CallError if the server refuses a request."""
 
-    def __init__(self, port: int, load: Load, first_batch: int = 0) -> None:
+    def __init__(self, port: int, load: Load, first_batch: int = 0, *, may_be_full: bool) -> None:
         self._load = load
+        self._error = re.compile(rb"\n-(?!OOM)(.*)\r" if may_be_full else rb"\n-(.*)\r")
         request_bytes = len(encode(load.request.split()))
         self._requests = max(1, min(_BATCH_REQUESTS, _BATCH_BYTES // request_bytes))
         self._round_bytes = _CONNECTIONS * self._requests * (load.size_bytes or request_bytes)
@@ -121,7 +123,7 @@ class Writer:
         self.request_count = 0
         if load.prepare:
             self._wires[0].send(load.prepare.split(), ["PING"])
-            _read_replies(self._wires[0])
+            self._read_replies(self._wires[0])
 
     def close(self) -> None:
         for wire in self._wires:
@@ -136,7 +138,7 @@ class Writer:
             wire.socket.sendall(batch.replace(_BATCH.encode(), b"%08d" % self.next_batch))
             self.next_batch += 1
         for wire in self._wires:
-            _read_replies(wire)
+            self._read_replies(wire)
         self.request_count += _CONNECTIONS * self._requests
 
     def send_bytes(self, size_bytes: float) -> None:
@@ -158,10 +160,9 @@ class Writer:
                 self.send_round()
         self.next_batch = end
 
-
-def _read_replies(wire: Wire) -> None:
-    replies = b"\n"
-    while not replies.endswith(_END):
-        replies += wire.receive()
-    if (start := replies.find(b"\n-")) >= 0:
-        raise CallError(replies[start + 2 :].partition(b"\r")[0].decode())
+    def _read_replies(self, wire: Wire) -> None:
+        replies = b"\n"
+        while not replies.endswith(_END):
+            replies += wire.receive()
+        if error := self._error.search(replies):
+            raise CallError(error[1].decode())

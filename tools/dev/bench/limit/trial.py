@@ -11,7 +11,7 @@ from attrs import frozen
 
 from .....node.client.nodes import fields_of
 from ....common.wire import Caller, CallError
-from ....local.server_process import ServerProcess, StartError
+from ....local.server_process import CLUSTRIO, ServerProcess, StartError
 from ....local.shape import HOST
 from .loads import PATIENCE_S, Load, Writer
 
@@ -142,8 +142,11 @@ class Trial(ExitStack):
         """The memory beyond that of the empty server."""
         return memory_of(self.server.pid) - self.empty_bytes
 
-    def writer(self, load: Load) -> Writer:
-        return self.enter_context(closing(Writer(self.server.port, load)))
+    def writer(self, load: Load, first_batch: int = 0) -> Writer:
+        # Redis and Valkey refuse a few writes with OOM, even if they may evict any key.
+        may_be_full = self.command != CLUSTRIO
+        writer = Writer(self.server.port, load, first_batch, may_be_full=may_be_full)
+        return self.enter_context(closing(writer))
 
     def has_saved(self) -> bool:
         """Whether no snapshot or rewrite is under way; raises if the last one has failed."""
