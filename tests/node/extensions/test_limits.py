@@ -148,5 +148,6 @@ def test_parsed_documents_count_and_take_only_a_part_of_maxmemory() -> None:
     node.tick()
     assert len(text) < kept_bytes <= budget.used_bytes - before <= limit_bytes / 8
     node.call("FLUSHALL")
+    node.tick()  # This frees the documents, and the next tick measures what is left.
     node.tick()
     assert budget.used_bytes < before
