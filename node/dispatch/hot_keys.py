@@ -30,7 +30,8 @@ class HotKeys:
         command = find(words[2])
         if command is None or not command.spec.keys:
             return
-        if command.spec.keys[0].begin != _FIRST_ARGUMENT:
+        # WATCH uses no key, which is why the live page probes nodes with it.
+        if command.spec.keys[0].begin != _FIRST_ARGUMENT or words[2].upper() == b"WATCH":
             return
         key = words[4]
         self._counts[key] = self._counts.get(key, 0) + 1

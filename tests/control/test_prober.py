@@ -4,7 +4,6 @@ import pytest
 import trio
 import trio.testing
 
-from clustrio.slots.hashing import tag_of
 from clustrio.tools.laboratory.control.prober import (
     Counters,
     Prober,
@@ -41,11 +40,9 @@ def test_what_replicas_lack_is_known_to_their_primary() -> None:
     assert behind_of("") == {}
 
 
-def test_hot_keys_have_their_share_of_peoples_own_requests() -> None:
-    # The test clients of the page ask for such keys.
-    own = tag_of(0).decode()
-    text = f"# Hotkeys\r\nhotkey_0:share=0.5000,key={own}\r\nhotkey_1:share=0.2500,key=a\\xff\r\n"
-    assert hot_keys_of(text) == [("a\\xff", 0.5)]
+def test_hot_keys_have_their_share_of_the_requests() -> None:
+    text = "# Hotkeys\r\nhotkey_0:share=0.5000,key=b\r\nhotkey_1:share=0.2500,key=a\\xff\r\n"
+    assert hot_keys_of(text) == [("b", 0.5), ("a\\xff", 0.25)]
     assert hot_keys_of("") == []
 
 

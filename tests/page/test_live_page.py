@@ -107,6 +107,13 @@ def test_a_button_sends_requests_and_stops_them(browser: Browser) -> None:
     browser.click("#send")
     browser.wait("parseInt(document.querySelector('.middle').textContent) > 20")
     assert browser.text("#send") == "Stop"
+    browser.resize(390, 844)
+    browser.wait(
+        "((button, line) => button.right < 390 && button.top > line.bottom)("
+        "...['#send', '.under'].map(e => document.querySelector(e).getBoundingClientRect()))"
+    )
+    browser.resize(1440, 900)
+    browser.wait("document.querySelector('#send').getBoundingClientRect().left > 390")
     browser.click("#send")
     browser.wait("document.querySelector('#send').textContent === 'Send requests'")
     assert browser.problems == []

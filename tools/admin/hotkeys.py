@@ -49,14 +49,14 @@ def _sampled(nodes: Sequence[Member], texts: Sequence[str], top: int, screen: Sc
         for share, key in sampled_keys(text):
             hottest.add(round(share * _SHARE_UNITS), key, node.name)
     rows: list[Json] = []
-    for units, key, place in hottest.ordered():
+    found = hottest.ordered()
+    heading = "each key's share of the recent requests of its node"
+    screen.say(heading if found else "no key was requested noticeably often", "bold")
+    for units, key, place in found:
         share = units / _SHARE_UNITS
         shown = key.decode(errors="backslashreplace")
         screen.say(f"{share:>6.1%}  {shown}  ({place})")
         rows.append({"key": shown, "share": share, "counter": None, "node": place})
-    screen.say(
-        "share of the node's recent requests" if rows else "no key was requested noticeably often"
-    )
     return Report(True, {"keys": len(rows), "hottest": rows})
 
 

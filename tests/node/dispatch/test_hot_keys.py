@@ -46,6 +46,7 @@ def test_what_cooled_down_is_forgotten() -> None:
         start_of("nope", "key"),
         start_of("eval", "return 1", "1", "key"),
         start_of("object", "encoding", "key"),
+        start_of("watch", "4BE"),
     ],
 )
 def test_requests_without_a_plain_first_key_do_not_count(request_bytes: bytes) -> None:

@@ -222,10 +222,5 @@ def is_durable(text: str) -> bool:
 
 
 def hot_keys_of(text: str) -> list[tuple[str, float]]:
-    """The most requested keys of a node, each with its share of the requests of users' clients."""
-    found = {key: share for share, key in sampled_keys(text)}
-    others = 1.0 - sum(found.pop(key, 0.0) for key in _keys())
-    return [
-        (key.decode(errors="backslashreplace"), min(share / max(others, share), 1.0))
-        for key, share in found.items()
-    ]
+    """The most requested keys of a node, each with its share of the requests."""
+    return [(key.decode(errors="backslashreplace"), share) for share, key in sampled_keys(text)]

@@ -35,7 +35,8 @@ export function placeButton(s, view, g) {
   setText(button, s.sending ? 'Stop' : 'Send requests');
   button.className = s.sending ? 'line' : 'go';
   button.style.left = `${g.x}px`;
-  button.style.top = `${g.y + (s.sending ? g.disc * 2.2 : 0)}px`;
+  // The button and the line above it don't shrink with a small ring.
+  button.style.top = `${g.y + (s.sending ? Math.max(g.disc * 2.2, g.disc * 0.3 + 50) : 0)}px`;
 }
 
 // Requests of people's own clients, and those that the page sends for them.
