@@ -36,6 +36,7 @@ _GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "up": Subcommand(".up.cli", "start a local cluster and watch it"),
         "down": Subcommand(".up.down", "stop a local cluster"),
         "status": Subcommand(".up.status", "list the local clusters and their nodes"),
+        "logs": Subcommand(".up.logs", "print the logs of its nodes"),
         "page": Subcommand(".laboratory.page.cli", "open the live page of the local cluster"),
         "add": Subcommand(".laboratory.control.cli", "start one more node", ("add",)),
         "reload": Subcommand(".up.reload", "run the changed file of an extension"),

@@ -126,7 +126,9 @@ class Server:
         self.tls = TlsServer(self.plane, log, self.admit)
         self.http: HttpPort | None = None
         self.forwarder: Forwarder | None = None
-        self.source_process = SourceProcess(self.plane, log, folder) if DECLARED else None
+        # A program that embeds this node may have declared sources that the node does not name.
+        has_sources = DECLARED and any(name == "extension" for name, _ in config.other_lines)
+        self.source_process = SourceProcess(self.plane, log, folder) if has_sources else None
         self.key_sender = KeySender(self.machine, self.plane, self.tls.maybe_bus_contexts)
         self.slot_sender: SlotSender | None = None
         self.extension_work = ExtensionWork(self.plane, self.tls.maybe_bus_contexts)

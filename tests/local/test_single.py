@@ -1,5 +1,6 @@
 """`clustrio.Server`: one server in this process."""
 
+import shutil
 import socket
 import subprocess
 import sys
@@ -15,6 +16,7 @@ import pytest
 import redis
 
 from clustrio import Cache, LocalCluster, LocalClusterError, PortInUseError, Server
+from clustrio.node.sources.declaring import SourceFunction
 from clustrio.tests.support.waiting import wait_for
 from clustrio.tools.common.wire import Caller, CallError
 
@@ -91,6 +93,30 @@ def test_a_directory_keeps_the_data_and_has_one_server(tmp_path: Path) -> None:
         assert server.client().get("k") == b"v"
 
 
+def test_a_snapshot_in_the_directory_is_loaded_once(server: Server, tmp_path: Path) -> None:
+    server.client().set("n", 1)
+    server.client().save()
+    folder = tmp_path / 'odd" \\name'
+    folder.mkdir()
+    shutil.copy(server.directory / "dump.rdb", folder)
+    for expected in (2, 3):
+        with Server(folder) as adopting:
+            assert adopting.client().incr("n") == expected
+
+
+def test_sources_that_the_program_has_declared_are_not_those_of_a_server(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    def load(id: int) -> str:
+        return "Ann"
+
+    declared = [SourceFunction(load, "user:{id}", ttl=1, absent=1, wait=1)]
+    for module in ("server", "extensions.source_process"):
+        monkeypatch.setattr(f"clustrio.node.runtime.{module}.DECLARED", declared)
+    with Server() as server:
+        assert server.client().get("user:1") is None
+
+
 def test_damaged_data_is_an_error_of_the_start(tmp_path: Path) -> None:
     Server(tmp_path).start().close()
     next(tmp_path.glob("*/*.incr.aof")).write_bytes(b"*1\r\nnonsense\r\n")
@@ -146,6 +172,16 @@ def test_advance_ends_lifetimes_at_once(server: Server) -> None:
     assert client.time()[0] >= before_s + 3600
     with pytest.raises(LocalClusterError, match="forward"):
         server.advance(-1)
+
+
+def test_advance_finds_the_few_expired_keys_among_very_many(server: Server) -> None:
+    client = server.client()
+    with closing(Caller(server.port)) as caller:
+        caller.call("DEBUG", "POPULATE", 200_000)
+    for number in range(20):
+        client.expire(f"key:{number}", 3600)
+    server.advance(3600)
+    assert client.dbsize() == 200_000 - 20
 
 
 def test_advance_ends_waits_and_ages_pending_entries(server: Server) -> None:

@@ -13,8 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.tools.common.wire import Caller
+from clustrio.tools.common.wire import Caller, CallError
 from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.single import Server
 
 from ..support.waiting import wait_for
 
@@ -58,6 +59,62 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
     shell = Shell(tmp_path)
     yield shell
     shell.run("down", "--all")
+
+
+def test_a_single_server_is_shown_followed_and_keeps_its_data(shell: Shell) -> None:
+    with closing(socket.create_server(("127.0.0.1", 0))) as free:
+        port = free.getsockname()[1]
+    data = shell.folder / "data"
+    up = shell.run("up", "--single", "--detach", "--port", str(port), "--dir", str(data))
+    assert f"ready at redis://127.0.0.1:{port}" in up.stdout, up.stderr
+    assert shell.run("cli", "MSET", "a", "1", "b", "2").returncode == 0
+    assert "single   ok" in shell.run("status").stdout
+    assert "needs a cluster" in shell.run("kill", "1").stderr
+    follow = [*CLUSTRIO, "logs", "--follow", "--lines", "1"]
+    with subprocess.Popen(follow, env=shell.environment, stdout=subprocess.PIPE, text=True) as logs:
+        assert logs.stdout is not None
+        assert "Ready to accept connections" in logs.stdout.readline()
+        assert f"clustrio up --single --dir {data}" in shell.run("down").stderr
+        assert "bye bye" in logs.stdout.read()
+    with Server(data) as server:
+        assert server.client().mget("a", "b") == [b"1", b"2"]
+
+
+def test_a_durable_cluster_continues_as_one(shell: Shell) -> None:
+    up = ("up", "--detach", "--json", "--dir", str(shell.folder / "data"))
+    for more in (("--durable", "--primaries", "1"), ()):
+        started = shell.run(*up, *more)
+        assert started.returncode == 0, started.stderr
+        nodes = json.loads(started.stdout)["nodes"]
+        assert len(nodes) == 3
+        with closing(Caller(nodes[0]["port"])) as node:
+            assert node.call("CONFIG", "GET", "cluster-durable") == [b"cluster-durable", b"yes"]
+        shell.run("down")
+
+
+def test_a_source_finds_relative_paths_and_its_errors_are_shown(
+    shell: Shell, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    (shell.folder / "project").mkdir()
+    monkeypatch.chdir(shell.folder / "project")
+    Path("ann.txt").write_text("Ann")
+    Path("users.py").touch(0o600)
+    Path("users.py").write_text(
+        "from clustrio.extension import source\n"
+        "@source('user:{name}', ttl='1m', wait='1m')\n"
+        "def load(name: str) -> str: return open(name + '.txt').read()\n"
+    )
+    up = shell.run("up", "--detach", "--json", "--primaries", "1", "--set", "extension=users.py")
+    with closing(Caller(json.loads(up.stdout)["nodes"][0]["port"], 90)) as node:
+        assert node.call("GET", "user:ann") == b"Ann"
+        with pytest.raises(CallError, match=r"LOADFAILED FileNotFoundError in load: .*bob\.txt"):
+            node.call("GET", "user:bob")
+    wait_for(lambda: "Sources: FileNotFoundError" in shell.run("logs", "1").stdout)
+    assert {line[:9] for line in shell.run("logs").stdout.splitlines()} == {
+        "node 1 | ",
+        "node 2 | ",
+    }
+    assert "the nodes are 1 to 2" in shell.run("logs", "0").stderr
 
 
 def test_a_cluster_is_left_running_shown_and_ended(shell: Shell) -> None:
@@ -221,7 +278,8 @@ def test_real_servers_and_ours_make_one_cluster(shell: Shell) -> None:
         (("--set", "no-such-directive=1"), 1, "no-such-directive"),
         (("--server", "/no/such/server"), 1, "does not exist"),
         (("--server", "no-such-server"), 1, "not on the PATH"),
-        (("--mastres", "3"), 2, "Did you mean '--primaries'?"),
+        (("--single", "--replicas", "0"), 2, "--replicas is for clusters"),
+        (("--primarys", "3"), 2, "Did you mean '--primaries'?"),
     ],
 )
 def test_what_cannot_be_is_refused(

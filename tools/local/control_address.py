@@ -15,7 +15,7 @@ from urllib.parse import urlsplit
 from attrs import asdict, frozen
 
 from .errors import LocalClusterError
-from .state_files import DEFAULT_NAME, state_path
+from .state_files import DEFAULT_NAME, running_clusters, state_path
 
 
 @frozen
@@ -69,6 +69,8 @@ def find(name: str | None = None) -> ControlAddress:
         name = DEFAULT_NAME if DEFAULT_NAME in running or not running else running[0]
     address = _maybe_read(name)
     if address is None:
+        if any(each.is_single and each.name == name for each in running_clusters()):
+            raise LocalClusterError("this needs a cluster, but a single server is running")
         raise LocalClusterError(f"no cluster named {name!r} is running: 'clustrio up' starts one")
     return address
 

@@ -113,6 +113,12 @@ def record_shape(folder: Path, shape: ClusterShape) -> None:
     (folder / _SHAPE_FILE).write_text(json.dumps(facts) + "\n", encoding="utf-8")
 
 
+def is_durable(folder: Path) -> bool:
+    """Whether the cluster in a folder has durable shards, whose nodes start in no other mode."""
+    files = (each / NODES_FILE for each in node_folders(folder))
+    return any(file.exists() and b"durable-shard" in file.read_bytes() for file in files)
+
+
 def refuse_running(folder: Path) -> None:
     """Raise LocalClusterError if the cluster in a folder is running, which locks its nodes.conf."""
     for each in node_folders(folder):

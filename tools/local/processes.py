@@ -31,6 +31,7 @@ class ProcessEngine:
     def __init__(self, folder: Path) -> None:
         self._lock = threading.Lock()
         self._pids: dict[int, int] = {}
+        self._origin = os.getcwd()
         orders, ours = os.pipe()
         theirs, answers = os.pipe()
         self._orders, self._answers = os.fdopen(ours, "wb"), os.fdopen(theirs, "rb")
@@ -71,6 +72,7 @@ class ProcessEngine:
                         "start",
                         plan.index,
                         folder=str(plan.folder),
+                        origin=self._origin,
                         options=list(launch.options),
                         command=None if plan.command is None else list(plan.command),
                         seed=launch.seed,

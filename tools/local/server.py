@@ -6,7 +6,7 @@ the caller, so neither is touched; a crash closes everything that the kernel wou
 
 import os
 import random
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from time import monotonic
 from typing import Final
 
@@ -14,6 +14,7 @@ import trio
 
 from ...gossip.health import serve_at_once
 from ...node.config import Config
+from ...node.data.database import Database
 from ...node.dispatch.registry import Command, Flag
 from ...node.errors import CommandError
 from ...node.replication.shutdown import Shutdown, ShutdownOptions
@@ -37,6 +38,22 @@ _CLEAR_SCRIPTS: Final = (b"SCRIPT FLUSH SYNC", b"FUNCTION FLUSH SYNC")
 #: Commands without keys that leave nothing behind but data, scripts and the state of a client.
 _HARMLESS_GROUPS: Final = ("connection", "generic", "pubsub", "scripting", "transactions")
 _HARMLESS: Final = ("command", "dbsize", "flushall", "flushdb", "info", "time")
+
+
+def _quoted(value: str) -> str:
+    escaped = value.replace("\\", "\\\\").replace('"', '\\"').replace("\n", "\\n")
+    return f'"{escaped}"'
+
+
+def _all_expired(database: Database) -> Iterable[bytes]:
+    """The expired keys from one whole round through a database."""
+    position, left = 0, database.lifetime_count
+    found: dict[bytes, None] = {}
+    while left > 0:
+        position, checked, keys = database.find_expired(position, left)
+        found |= dict.fromkeys(keys)
+        left -= checked
+    return found
 
 
 def _with_subcommands(commands: Mapping[bytes, Command]) -> Iterator[Command]:
@@ -74,9 +91,13 @@ class LocalServer(Server):
         *,
         own_process: bool,
         disk: Disk | None = None,
+        origin: str = "",
     ) -> None:
-        config = Config(DiskFiles() if own_process else QuietFiles(), directory=os.getcwd())
-        config.load("\n".join(f'{name} "{value}"' for name, value in options))
+        """`origin` is the user's working directory, where relative paths of extensions start."""
+        config = Config(
+            DiskFiles() if own_process else QuietFiles(), directory=origin or os.getcwd()
+        )
+        config.load("\n".join(f"{name} {_quoted(value)}" for name, value in options))
         if not own_process:
             # Relative paths would refer to the working directory of the process, so make them
             # absolute.
@@ -115,7 +136,7 @@ class LocalServer(Server):
         # The timer leaves some expired keys for later, but DBSIZE and subscribers would notice.
         for database in machine.keyspace.existing():
             if not (database.is_replica or machine.clock.is_paused):
-                for key in database.find_expired(0, database.lifetime_count)[2]:
+                for key in _all_expired(database):
                     database.remove_expired(key)
         machine.keyspace.effects.deliver(is_one=False)
         self.plane.flush_awake()

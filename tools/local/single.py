@@ -60,9 +60,11 @@ class Server:
     ) -> None:
         """Describe a server; `with` or `start()` starts it.
 
-        directory: keeps the data, and loads what is there; by default, nothing is kept.
+        directory: keeps the data, and loads what is there, also a dump.rdb; by default, nothing
+            is kept.
         port: by default, a free one.
-        options: directives of redis.conf, such as `{"maxmemory": "100mb"}`.
+        options: directives of redis.conf, such as `{"maxmemory": "100mb"}`. The commands of an
+            `extension` stay in this process, so later servers have them, too.
         """
         self._directory = None if directory is None else Path(directory)
         self._wanted_port = port
@@ -96,6 +98,8 @@ class Server:
             self._folder = ClusterFolder(self._directory, watched=True)
             self._stack.callback(self._folder.close)
             self._stack.enter_context(_locked(self._folder.path))
+            if not any(name.startswith("append") for name in self._options):
+                _adopt_snapshot(self._folder.path, self._options.get("dbfilename", "dump.rdb"))
             self._launch()
         except BaseException:
             self.close()
@@ -254,6 +258,16 @@ def _locked(folder: Path) -> Iterator[None]:
         yield
     finally:
         os.close(descriptor)
+
+
+def _adopt_snapshot(folder: Path, name: str) -> None:
+    """Begin the first AOF with a snapshot that is there; a server with an AOF would ignore it."""
+    aof, draft = folder / "appendonlydir", folder / "appendonlydir.new"
+    if (folder / name).is_file() and not (aof.exists() or (folder / "appendonly.aof").exists()):
+        draft.mkdir(exist_ok=True)
+        base = Path(shutil.copyfile(folder / name, draft / "appendonly.aof.1.base.rdb"))
+        (draft / "appendonly.aof.manifest").write_text(f"file {base.name} seq 1 type b\n")
+        draft.rename(aof)
 
 
 @contextlib.contextmanager

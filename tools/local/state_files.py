@@ -22,7 +22,7 @@ from typing import Final
 
 from attrs import asdict, frozen
 
-from .folders import MARK
+from .folders import MARK, node_folders
 
 DEFAULT_NAME: Final = "default"
 _NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,64}")
@@ -42,7 +42,12 @@ class RunningCluster:
     supervisor_pid: int
     folder: str
     ports: list[int]
+    #: 0 for a single server, which is not a cluster.
     primaries: int
+
+    @property
+    def is_single(self) -> bool:
+        return not self.primaries
 
 
 def state_folder() -> Path:
@@ -150,6 +155,17 @@ def running_clusters() -> list[RunningCluster]:
     return [read_state(path) for path in paths if is_alive(path) and path.stat().st_size]
 
 
+def find_running(name: str | None) -> RunningCluster:
+    """The cluster of that name; without one, the only or the default one. Raises StateError."""
+    running = {state.name: state for state in running_clusters()}
+    if not running:
+        raise StateError("no cluster is running; start one with 'clustrio up'")
+    wanted = name or (next(iter(running)) if len(running) == 1 else DEFAULT_NAME)
+    if wanted not in running:
+        raise StateError(f"say which cluster with --name: {', '.join(running)}")
+    return running[wanted]
+
+
 def end_cluster(name: str) -> RunningCluster:
     """Stop a cluster and wait until it has ended; returns its last state. Raises StateError."""
     path = state_path(name)
@@ -171,4 +187,5 @@ def where_data_is(folder: str | Path) -> str:
     """Where the data of a stopped cluster is; empty if it was removed."""
     if not Path(folder).exists():
         return ""
-    return f"its data is in {folder}; to continue: clustrio up --dir {shlex.quote(str(folder))}"
+    command = f"clustrio up{'' if node_folders(Path(folder)) else ' --single'}"
+    return f"its data is in {folder}; to continue: {command} --dir {shlex.quote(str(folder))}"

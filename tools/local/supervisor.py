@@ -209,7 +209,7 @@ def _become_node(order: Order, line: socket.socket | None, parent: int) -> NoRet
             os.execvp(str(command[0]), [*map(str, command), *words])
         reports = str(order["reports"])
         seed, is_fresh = str(order["seed"]), bool(order["is_fresh"])
-        code = _serve(options, seed, line, is_fresh=is_fresh, reports=reports)
+        code = _serve(options, seed, line, str(order["origin"]), is_fresh=is_fresh, reports=reports)
     except BaseException as failure:
         os.write(2, f"The node failed: {failure!r}\n".encode())
     finally:
@@ -232,12 +232,13 @@ def _serve(
     options: list[tuple[str, str]],
     seed: str,
     line: socket.socket | None,
+    origin: str,
     *,
     is_fresh: bool,
     reports: str,
 ) -> int:
     try:
-        server = LocalServer(options, seed, own_process=True)
+        server = LocalServer(options, seed, own_process=True, origin=origin)
         server.prepare(is_fresh=is_fresh, reports=reports)
         keep_title(server.machine.config, SERVER_NAME, "")
     except ConfigError as failure:

@@ -13,11 +13,13 @@ import time
 from collections.abc import Callable, Sequence
 from contextlib import closing
 from functools import partial
+from pathlib import Path
 from typing import Final
 
 from ..common.parsing import Parser, own_command, reason
 from ..local.cluster import PROCESSES, LocalCluster
 from ..local.errors import LocalClusterError, PortInUseError
+from ..local.kept import is_durable
 from ..local.shape import HOST
 from ..local.state_files import (
     DEFAULT_NAME,
@@ -27,6 +29,7 @@ from ..local.state_files import (
     where_data_is,
     write_state,
 )
+from . import single
 from .background import run_in_background
 from .machine import advice, allow_many_files, node_timeout_for
 from .progress import Progress
@@ -34,6 +37,8 @@ from .progress import Progress
 #: The first port; macOS uses 7000 itself.
 PORT_FIRST: Final = 7001
 _PORT_LAST: Final = 10_000
+_DURABLE: Final = {"cluster-durable": "yes", "appendonly": "yes"}
+_ONLY_FOR_CLUSTERS: Final = ("primaries", "replicas", "durable", "server", "node_timeout", "fresh")
 
 
 def make_parser() -> argparse.ArgumentParser:
@@ -45,6 +50,16 @@ def make_parser() -> argparse.ArgumentParser:
     add = parser.add_argument
     add("--primaries", type=int, metavar="N", help="default: 3")
     add("--replicas", type=int, metavar="N", help="for each primary; default: 1")
+    add(
+        "--single",
+        action="store_true",
+        help=f"one server without a cluster, as redis-server is; at port {single.PORT_FIRST}",
+    )
+    add(
+        "--durable",
+        action="store_true",
+        help="lose no acknowledged write in a failover (cluster-durable yes, with an AOF)",
+    )
     add(
         "--port",
         default="auto",
@@ -83,6 +98,11 @@ def make_parser() -> argparse.ArgumentParser:
 
 
 def _check(options: argparse.Namespace, parser: argparse.ArgumentParser) -> None:
+    for name in _ONLY_FOR_CLUSTERS if options.single else ():
+        if getattr(options, name) != parser.get_default(name):
+            parser.error(f"--{name.replace('_', '-')} is for clusters, not for --single")
+    if options.durable and options.server is not None:
+        parser.error("--durable needs Clustrio's own nodes, not --server")
     if options.mix and options.server is None:
         parser.error("--mix needs --server")
     if options.fresh and options.dir is None:
@@ -92,6 +112,11 @@ def _check(options: argparse.Namespace, parser: argparse.ArgumentParser) -> None
     for text in options.set:
         if "=" not in text:
             parser.error(f"--set needs DIRECTIVE=VALUE, not {text!r}")
+
+
+def _directives(options: argparse.Namespace) -> dict[str, str]:
+    own = {"bind": options.bind, **(_DURABLE if options.durable else {})}
+    return own | dict(text.split("=", 1) for text in options.set)
 
 
 def _start(options: argparse.Namespace) -> LocalCluster:
@@ -112,11 +137,7 @@ def _start(options: argparse.Namespace) -> LocalCluster:
                 node_timeout_ms=options.node_timeout,
                 direct_clients=True,
                 reports=True,
-                options={
-                    "bind": options.bind,
-                    "cluster-suspect-on-refusal": "auto",
-                    **dict(text.split("=", 1) for text in options.set),
-                },
+                options={"cluster-suspect-on-refusal": "auto", **_directives(options)},
                 on_look=progress.show,
             )
             try:
@@ -138,8 +159,13 @@ def main(arguments: Sequence[str]) -> int:
     parser = make_parser()
     options = parser.parse_args(arguments)
     _check(options, parser)
+    if options.dir is not None and not options.fresh and is_durable(Path(options.dir)):
+        options.durable = True
+    elif options.durable and options.primaries == 1 and options.replicas is None:
+        # There is no other shard that could supply the third voter.
+        options.replicas = 2
     replicas = 1 if options.replicas is None else options.replicas
-    count = (options.primaries or 3) * (1 + replicas)
+    count = 1 if options.single else (options.primaries or 3) * (1 + replicas)
     if options.node_timeout is None:
         options.node_timeout = node_timeout_for(count)
     for line in advice(count, options.node_timeout):
@@ -165,10 +191,6 @@ def _run(options: argparse.Namespace, be_ready: Callable[[], None]) -> int:
 def _attend(options: argparse.Namespace, be_ready: Callable[[], None]) -> int:
     """Run the cluster until the user quits or a signal arrives."""
 
-    from ..laboratory.control.port import controlled
-    from ..laboratory.page.cli import show_page
-    from .live import watch
-
     def interrupt(number: int, frame: object) -> None:
         raise KeyboardInterrupt
 
@@ -176,25 +198,36 @@ def _attend(options: argparse.Namespace, be_ready: Callable[[], None]) -> int:
         signal.signal(number, interrupt)
     try:
         with claimed(options.name) as path:
-            started_s = time.monotonic()
-            with (
-                closing(_start(options)) as cluster,
-                controlled(cluster, path.stem, host=options.bind) as control,
-            ):
-                write_state(path, _state_of(cluster, path.stem, os.getpid()))
-                # The cluster lives on when the reader has closed the pipe.
-                with contextlib.suppress(BrokenPipeError):
-                    _announce(cluster, path.stem, options, time.monotonic() - started_s)
-                    if options.page and not options.json:
-                        show_page(control)
-                be_ready()
-                watch(cluster, control)
+            if options.single:
+                single.serve(options, _directives(options), path, be_ready)
+            else:
+                _serve(options, path, be_ready)
     except KeyboardInterrupt:
         # The normal way to stop it without a terminal.
         pass
     if options.dir is not None:
         print(where_data_is(options.dir), file=sys.stderr)
     return 0
+
+
+def _serve(options: argparse.Namespace, path: Path, be_ready: Callable[[], None]) -> None:
+    from ..laboratory.control.port import controlled
+    from ..laboratory.page.cli import show_page
+    from .live import watch
+
+    started_s = time.monotonic()
+    with (
+        closing(_start(options)) as cluster,
+        controlled(cluster, path.stem, host=options.bind) as control,
+    ):
+        write_state(path, _state_of(cluster, path.stem, os.getpid()))
+        # The cluster lives on when the reader has closed the pipe.
+        with contextlib.suppress(BrokenPipeError):
+            _announce(cluster, path.stem, options, time.monotonic() - started_s)
+            if options.page and not options.json:
+                show_page(control)
+        be_ready()
+        watch(cluster, control)
 
 
 def _state_of(cluster: LocalCluster, name: str, owner_pid: int) -> RunningCluster:

@@ -35,7 +35,10 @@ def main(arguments: Sequence[str]) -> int:
         names = running if options.all or is_clear else [options.name or DEFAULT_NAME]
         for name in names:
             state = end_cluster(name)
-            print(f"stopped the cluster {name!r}", file=sys.stderr)
+            print(
+                f"stopped the {'server' if state.is_single else 'cluster'} {name!r}",
+                file=sys.stderr,
+            )
             if told := where_data_is(state.folder):
                 print(f"  {told}", file=sys.stderr)
     except StateError as failure:

@@ -7,6 +7,7 @@ import argparse
 import json
 import sys
 from collections.abc import Sequence
+from contextlib import closing
 
 from attrs import asdict, frozen
 
@@ -50,8 +51,22 @@ class ClusterStatus:
 
 def look_at(state: RunningCluster) -> ClusterStatus:
     """Ask all nodes of a cluster."""
+    if state.is_single:
+        return ClusterStatus(state, [_ask_single(state.ports[0])], [])
     nodes, seen = zip(*map(ask, state.ports), strict=True)
     return ClusterStatus(state, nodes, durable_shards(seen))
+
+
+def _ask_single(port: int) -> NodeStatus:
+    try:
+        with closing(Caller(port, _ASK_TIMEOUT_S)) as caller:
+            caller.call("PING")
+    except OSError:
+        return NodeStatus(port, "", "down", "")
+    except CallError as refusal:
+        # A server with a password is well, too.
+        return NodeStatus(port, "single", "ok" if "NOAUTH" in str(refusal) else "fail", "")
+    return NodeStatus(port, "single", "ok", "")
 
 
 def ask(port: int) -> tuple[NodeStatus, SeenNode]:

@@ -32,6 +32,9 @@ class SourceProcess:
         machine = plane.machine
         named = [words[0] for name, words in machine.config.other_lines if name == "extension"]
         self._words = [folder, *(name for name in named if not name.startswith("-"))]
+        # Where any client may use DEBUG, as on a local cluster, errors are no secret from them.
+        if machine.config.enable_debug_command == "yes":
+            self._words.insert(0, "--show-errors")
         for source in DECLARED:
             machine.parts[Loads].declare(source.pattern.text, source.wait_ms)
             if source.write is not None:

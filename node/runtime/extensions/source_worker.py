@@ -1,6 +1,7 @@
 """The process beside a node that loads missing keys.
 
-    python -m clustrio.node.runtime.extensions.source_worker FOLDER EXTENSION... -- DESCRIPTOR...
+    python -m clustrio.node.runtime.extensions.source_worker \\
+        [--show-errors] FOLDER EXTENSION... -- DESCRIPTOR...
 
 Each descriptor is a connection to the node, served by a thread. Most ask for keys, call the
 function of their source, and store the result. Each source with a writer has one more, which writes
@@ -73,11 +74,22 @@ class Node:
         raise NodeGoneError
 
 
+def _reason(failure: Exception, place: str, *, shows_errors: bool) -> str:
+    """What clients are told. A message may contain what is in the database, so it is secret."""
+    name = f"{type(failure).__name__}{place}"
+    if not shows_errors:
+        return f"{name}; see the log of the node"
+    return f"{name}: {failure}"
+
+
 class Loader:
     """Loads the keys that arrive on one connection."""
 
-    def __init__(self, node: Node, sources: Sequence[Source], finish: Finish) -> None:
+    def __init__(
+        self, node: Node, sources: Sequence[Source], finish: Finish, *, shows_errors: bool = False
+    ) -> None:
         self._node = node
+        self._shows_errors = shows_errors
         self._sources = sources
         self._finish = finish
 
@@ -104,9 +116,8 @@ class Loader:
                 return ("SOURCE", "FILL", key, token, source.absent_ms)
             value, lasts_ms = source.stored(result)
         except Exception as failure:
-            # The log of the node gets all of it; clients must not see what is in the database.
             traceback.print_exc()
-            reason = f"{type(failure).__name__} in {source.__name__}; see the log of the node"
+            reason = _reason(failure, f" in {source.__name__}", shows_errors=self._shows_errors)
             return ("SOURCE", "FAIL", key, token, PAUSE_MS, reason)
         return ("SOURCE", "FILL", key, token, lasts_ms, value)
 
@@ -114,8 +125,11 @@ class Loader:
 class Saver:
     """Writes the changes of one source to the database, in batches."""
 
-    def __init__(self, node: Node, source: Source, finish: Finish) -> None:
+    def __init__(
+        self, node: Node, source: Source, finish: Finish, *, shows_errors: bool = False
+    ) -> None:
         self._node = node
+        self._shows_errors = shows_errors
         self._source = source
         self._finish = finish
         #: How long changes were left alone that the database has refused, in milliseconds.
@@ -173,7 +187,7 @@ class Saver:
             ((key, _),) = changes
             pause_ms = self._pauses.get(key, max(source.behind_ms, PAUSE_MS))
             self._pauses[key] = min(2 * pause_ms, _PAUSE_MAX_MS)
-            reason = f"{type(failure).__name__}; see the log of the node"
+            reason = _reason(failure, "", shows_errors=self._shows_errors)
             self._node.call("SOURCE", "REFUSED", pause_ms, reason, key)
             return
         saved: list[bytes | int] = []
@@ -216,15 +230,28 @@ def finisher(stack: ExitStack, sources: Sequence[Source]) -> Finish:
 
 def main(words: Sequence[str]) -> None:
     """Load the extensions, and serve the node until it ends."""
+    shows_errors = words[0] == "--show-errors"
+    words = words[shows_errors:]
     middle = words.index("--")
+    # Relative paths in sources mean the same as that of their file, not the folder of the data.
+    folder = os.path.abspath(words[0])
+    try:
+        os.chdir(folder)
+    except OSError as failure:
+        print(f"relative paths start at {os.getcwd()}: {failure}", flush=True)
     config = Config()
     config.other_lines += [("extension", [name]) for name in words[1:middle]]
-    load_extensions(config, words[0])
+    load_extensions(config, folder)
     with ExitStack() as stack:
         finish = finisher(stack, DECLARED)
         nodes = [Node(socket.socket(fileno=int(word))) for word in words[middle + 1 :]]
-        savers = [Saver(nodes.pop(), each, finish) for each in DECLARED if each.write is not None]
-        workers = [*savers, *(Loader(node, DECLARED, finish) for node in nodes)]
+        savers = [
+            Saver(nodes.pop(), each, finish, shows_errors=shows_errors)
+            for each in DECLARED
+            if each.write is not None
+        ]
+        loaders = [Loader(node, DECLARED, finish, shows_errors=shows_errors) for node in nodes]
+        workers: list[Loader | Saver] = [*savers, *loaders]
         threads = [threading.Thread(target=_run, args=(worker,)) for worker in workers]
         for thread in threads:
             thread.start()

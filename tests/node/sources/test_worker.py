@@ -44,6 +44,21 @@ def test_coroutines_load_and_write() -> None:
     assert node.commands == [("SOURCE", "SAVED", b"user:7", b"=Bob", 60_000, b"user:8", b"", 1)]
 
 
+def test_the_message_of_an_error_is_secret_unless_errors_are_shown() -> None:
+    def load(id: int) -> str:
+        raise LookupError("no such table: users")
+
+    source = SourceFunction(load, "user:{id}", ttl=1, absent=1, wait=1)
+    reasons = [
+        Loader(RecordingNode(), [source], str, shows_errors=shown).answer(b"user:7", b"token")[-1]
+        for shown in (False, True)
+    ]
+    assert reasons == [
+        "LookupError in load; see the log of the node",
+        "LookupError in load: no such table: users",
+    ]
+
+
 def test_a_value_without_a_lifetime_is_saved_and_soon_loaded_again() -> None:
     def load(id: int) -> str:
         return "1"

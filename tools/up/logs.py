@@ -1,0 +1,105 @@
+"""`clustrio logs`: what the nodes of a local cluster have written to their logs.
+
+Exit codes: 0 success, 1 there is no such cluster or node, 2 wrong usage.
+"""
+
+import argparse
+import contextlib
+import heapq
+import sys
+import time
+from collections.abc import Sequence
+from datetime import datetime
+from operator import itemgetter
+from pathlib import Path
+from typing import Final
+
+from ..common.parsing import Parser
+from ..local.folders import LOG_FILE, node_folders
+from ..local.state_files import RunningCluster, StateError, find_running, is_alive, state_path
+
+_LOOK_S: Final = 0.2
+
+
+def make_parser() -> argparse.ArgumentParser:
+    parser = Parser(
+        prog="clustrio logs",
+        description="Print the log of a node of a local cluster, or those of all nodes in the "
+        "order of time. Errors of extensions and sources are there, with their tracebacks.",
+    )
+    add = parser.add_argument
+    add("node", nargs="?", type=int, metavar="NODE", help="its number, from 1; default: all")
+    add("-f", "--follow", action="store_true", help="keep printing new lines, until Ctrl-C")
+    add("-n", "--lines", type=int, metavar="N", help="begin with the last N lines; default: all")
+    add("--name", help="which cluster, if several are running")
+    return parser
+
+
+class Logs:
+    """Reads the logs of a cluster, each time from where it stopped before."""
+
+    def __init__(self, state: RunningCluster, node: int | None) -> None:
+        self._state, self._node = state, node
+        self._offsets: dict[Path, int] = {}
+        if node is not None and node not in (numbers := self._folders()):
+            raise StateError(f"there is no node {node}: the nodes are 1 to {len(numbers)}")
+
+    def _folders(self) -> dict[int, Path]:
+        """By the numbers of the nodes, which may be added at any time."""
+        folder = Path(self._state.folder)
+        if self._state.is_single:
+            return {1: folder}
+        return {int(each.name.removeprefix("node-")): each for each in node_folders(folder)}
+
+    def new_lines(self) -> list[str]:
+        """Complete lines in the order of time; each names its node if there are several."""
+        folders = self._folders()
+        if self._node is not None:
+            folders = {number: each for number, each in folders.items() if number == self._node}
+        logs = [
+            self._read(each / LOG_FILE, f"node {number} | " if len(folders) > 1 else "")
+            for number, each in sorted(folders.items())
+        ]
+        return [line for _, line in heapq.merge(*logs, key=itemgetter(0))]
+
+    def _read(self, path: Path, prefix: str) -> list[tuple[datetime, str]]:
+        try:
+            with path.open("rb") as file:
+                file.seek(self._offsets.get(path, 0))
+                data = file.read()
+        except FileNotFoundError:
+            # The node has not started yet, or the cluster has just ended.
+            return []
+        data = data[: data.rfind(b"\n") + 1]
+        self._offsets[path] = self._offsets.get(path, 0) + len(data)
+        moment, lines = datetime.min, []
+        for line in data.decode(errors="replace").splitlines():
+            # Lines without a time, such as those of a traceback, stay with the one before.
+            with contextlib.suppress(ValueError):
+                moment = datetime.strptime(" ".join(line.split()[1:5]), "%d %b %Y %H:%M:%S.%f")
+            lines.append((moment, prefix + line))
+        return lines
+
+
+def main(arguments: Sequence[str]) -> int:
+    parser = make_parser()
+    options = parser.parse_args(arguments)
+    if options.lines is not None and options.lines < 0:
+        parser.error("--lines cannot be negative")
+    try:
+        state = find_running(options.name)
+        logs = Logs(state, options.node)
+    except StateError as failure:
+        print(f"clustrio logs: {failure}", file=sys.stderr)
+        return 1
+    lines = logs.new_lines()
+    _print(lines if options.lines is None else lines[max(0, len(lines) - options.lines) :])
+    while options.follow and is_alive(state_path(state.name)):
+        time.sleep(_LOOK_S)
+        _print(logs.new_lines())
+    return 0
+
+
+def _print(lines: Sequence[str]) -> None:
+    sys.stdout.writelines(f"{line}\n" for line in lines)
+    sys.stdout.flush()

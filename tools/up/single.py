@@ -1,0 +1,75 @@
+"""`clustrio up --single`: one server without a cluster, in this process."""
+
+import argparse
+import contextlib
+import json
+import os
+import sys
+import time
+from collections.abc import Callable, Mapping
+from pathlib import Path
+from typing import Final
+
+from ...node.runtime.system.garbage import tune_garbage_collector
+from ..common.parsing import own_command
+from ..local.errors import PortInUseError
+from ..local.single import Server
+from ..local.state_files import DEFAULT_NAME, RunningCluster, write_state
+
+#: Where clients look for a server by default.
+PORT_FIRST: Final = 6379
+_PORT_LAST: Final = 6479
+_LOOK_S: Final = 0.5
+
+
+def serve(
+    options: argparse.Namespace,
+    directives: Mapping[str, str],
+    state_file: Path,
+    be_ready: Callable[[], None],
+) -> None:
+    """Run the server until a client shuts it down, or until KeyboardInterrupt."""
+    with contextlib.closing(_start(options, directives)) as server:
+        tune_garbage_collector()
+        name = state_file.stem
+        state = RunningCluster(name, os.getpid(), str(server.directory), [server.port], 0)
+        write_state(state_file, state)
+        # The server lives on when the reader has closed the pipe.
+        with contextlib.suppress(BrokenPipeError):
+            _announce(server, name, options)
+        be_ready()
+        while server.is_running:
+            time.sleep(_LOOK_S)
+
+
+def _start(options: argparse.Namespace, directives: Mapping[str, str]) -> Server:
+    is_automatic = options.port == "auto"
+    port = PORT_FIRST if is_automatic else int(options.port)
+    while True:
+        try:
+            server = Server(options.dir, port=port, options=directives).start()
+        except PortInUseError:
+            if not is_automatic or port >= _PORT_LAST:
+                raise
+            port += 1
+            continue
+        if is_automatic and port != PORT_FIRST:
+            print(f"port {PORT_FIRST} is already in use; this server has {port}", file=sys.stderr)
+        return server
+
+
+def _announce(server: Server, name: str, options: argparse.Namespace) -> None:
+    if options.json:
+        nodes = [{"host": server.host, "port": server.port, "role": "primary"}]
+        print(json.dumps({"name": name, "url": server.url, "nodes": nodes}))
+    else:
+        print(f"the server is ready at redis://{server.host}:{server.port}")
+        suffix = "" if name == DEFAULT_NAME else f" --name {name}"
+        steps = {
+            f"cli{suffix and f' -p {server.port}'}": "talk to it",
+            f"logs{suffix}": "read its log",
+            f"down{suffix}": "stop it" if options.detach else "stop it, as Ctrl-C does",
+        }
+        for step, text in steps.items():
+            print(f"  {own_command()} {step:<{max(map(len, steps))}}  {text}")
+    sys.stdout.flush()
