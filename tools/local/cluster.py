@@ -615,7 +615,7 @@ class LocalCluster:
         if self._relay is None:
             return
         if b is None:
-            for index in self._numbers(self.nodes if a is None else a) - {CLIENTS}:
+            for index in self._indexes(self.nodes if a is None else a) - {CLIENTS}:
                 self.relay.set_rejecting(index, is_on=False)
         if a is None:
             self.relay.run(LinkFaults.mend_all)
