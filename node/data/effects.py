@@ -18,6 +18,7 @@ from typing import Final, NamedTuple, Protocol
 
 from attrs import define
 
+from ...slots.hashing import slots_of
 from ..core import EffectsBase
 from ..resp.encoder import pack_bulks
 
@@ -128,6 +129,7 @@ class Effects(EffectsBase):
         "_events",
         "_flushed",
         "_instead",
+        "_marked_slots",
         "_stream_consumers",
         "consumers",
         "on_missed_delete",
@@ -151,6 +153,8 @@ class Effects(EffectsBase):
         self._events: list[_Event] = []
         self._flushed: list[int] = []
         self._instead: list[Propagated] | None = None
+        #: The number of marks of each slot that has any.
+        self._marked_slots: dict[int, int] = {}
         #: `on_run` of all consumers that have it.
         self._stream_consumers: tuple[Callable[[int, bytes], None], ...] = ()
 
@@ -165,6 +169,12 @@ class Effects(EffectsBase):
         if consumer in self.consumers:
             self.consumers.remove(consumer)
             self._combine()
+
+    def mark(self, slot: int, more: int) -> None:
+        """Add or remove (-1) a reason to report changes in a slot."""
+        super().mark(slot, more)
+        if count := self._marked_slots.pop(slot, 0) + more:
+            self._marked_slots[slot] = count
 
     def mark_prefixes(self, prefixes: Iterable[bytes], *, with_values: bool) -> None:
         """Record changes of keys with these prefixes, which replace the previous ones.
@@ -235,16 +245,30 @@ class Effects(EffectsBase):
 
     def report_removals(self, database: int, keys: list[bytes], kind: str, event: bytes) -> None:
         """`record_removal` and `deliver` for many keys, between commands."""
-        if not self._only_streams():
-            for key in keys:
-                self.record_removal(database, key, kind, event)
-            self.deliver(is_one=False)
-        elif self.observed and keys:
-            self.propagate(database, b"".join([_DEL % (len(key), key) for key in keys]))
+        marked, others = self._split_marked(keys)
+        if others and self.observed:
+            self.propagate(database, b"".join([_DEL % (len(key), key) for key in others]))
+        for key in marked:
+            self.record_removal(database, key, kind, event)
+        self.deliver(is_one=False)
 
-    def _only_streams(self) -> bool:
-        """Whether encoded commands are all that consumers need, and may go to them at once."""
-        return not (self.pending or self.wants_events or self.wants_all or self.depth)
+    def _split_marked(self, keys: list[bytes]) -> tuple[list[bytes], list[bytes]]:
+        """The keys that consumers need in a batch, and those for which an encoded DEL is enough.
+
+        The core writes the others without events, so they must also go at that speed.
+        """
+        if self.pending or self.wants_all or self.depth or self.marks_values:
+            return keys, []
+        if not (self.wants_events and keys):
+            return [], keys
+        slots, prefixes = self._marked_slots, self.prefixes
+        places = slots_of(keys)
+        if not prefixes and slots.keys().isdisjoint(places):
+            return [], keys
+        pairs = zip(keys, places, strict=True)
+        marked = [key for key, slot in pairs if slot in slots or key.startswith(prefixes)]
+        known = set(marked)
+        return marked, [key for key in keys if key not in known]
 
     def finish_command(self, database: int, args: Sequence[bytes], dirty_before: int) -> None:
         """End a command and settle what to propagate; with empty `args`, only what it requested."""
@@ -257,7 +281,7 @@ class Effects(EffectsBase):
 
     def settle(self, database: int, args: list[bytes], dirty_before: int) -> None:
         """`finish_command` and `deliver`, for a command that changed or recorded something."""
-        if self._only_streams():
+        if not (self.pending or self.wants_events or self.wants_all or self.depth):
             self.propagate(database, pack_bulks(tuple(args)))
             return
         self.finish_command(database, args, dirty_before)

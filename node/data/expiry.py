@@ -15,7 +15,7 @@ from .keyspace import Keyspace
 from .lazyfree import LazyFree
 
 #: Expiry times checked between two reads of the clock; fewer if each deletion is an event.
-_BATCH: Final = 256
+_BATCH: Final = 128
 _BATCH_WITH_EVENTS: Final = 32
 #: The share of expired keys is judged by this many.
 _SAMPLE: Final = 512
@@ -103,7 +103,7 @@ class ExpiryCycle:
 
     def _run_batch(self, database: Database, cursor: _Cursor) -> None:
         effects = self._keyspace.effects
-        batch = _BATCH_WITH_EVENTS if effects.wants_events or effects.wants_all else _BATCH
+        batch = _BATCH_WITH_EVENTS if effects.wants_all or effects.prefixes else _BATCH
         if database.is_replica:
             checked, keys = _find_own_expired(database, batch)
         else:

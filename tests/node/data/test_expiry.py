@@ -60,14 +60,14 @@ def test_keys_that_expire_together_go_in_one_round(tag: str) -> None:
         steps += 1
     assert node.call("DBSIZE") == 100
     assert info(node, "stats")["expired_keys"] == "3000"
-    assert steps == 12 or not IS_COMPILED
+    assert steps == 24 or not IS_COMPILED
 
 
 def test_a_node_with_living_keys_checks_only_a_sample() -> None:
     node = unobserved_node()
     write(node, range(3000), "PX", 10)
     node.machine.tick(lambda: True)
-    assert [step(node, "expiry") for _ in range(2)] == [True, False]
+    assert [step(node, "expiry") for _ in range(4)] == [True, True, True, False]
 
 
 @pytest.mark.skipif(not IS_COMPILED, reason="the plain core has a dict of expiry times")
@@ -121,6 +121,30 @@ def test_each_removed_key_is_reported_once(
     assert sorted(deleted) == sorted((b"DEL", index, key) for index in databases for key in keys)
     events = sorted((name, key) for _, name, key in node.take_events())
     assert events == sorted((event, key) for key in keys * len(databases) * has_events)
+
+
+def test_only_the_keys_that_a_client_follows_cost_an_event() -> None:
+    node = unobserved_node()
+    write(node, range(300), "PX", 10)
+    tracker = node.connect_resp3()
+    tracker.send(("CLIENT", "TRACKING", "ON"), ("GET", 7))
+    node.connect().send(("BLPOP", "queue", 0))
+    aof, effects = AofBuffer(node.clock), node.machine.keyspace.effects
+    effects.add_consumer(aof)
+    touched: list[bytes] = []
+    on_touch = effects.on_touch
+    assert on_touch is not None
+
+    def note(key: bytes) -> None:
+        touched.append(key)
+        on_touch(key)
+
+    effects.on_touch = note
+    node.advance(11)
+    node.tick()
+    assert touched == [b"7"]
+    assert tracker.take_pushed() == [[b"invalidate", [b"7"]]]
+    assert sorted(int(key) for _, key in decode_replies(aof.take())[1:]) == list(range(300))
 
 
 @pytest.mark.parametrize("words", [("CLIENT", "PAUSE", 100, "WRITE"), ("REPLICAOF", "host", 1)])
