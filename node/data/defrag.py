@@ -18,11 +18,14 @@ _WORTHWHILE_PART: Final = 64
 _WORTHWHILE_BYTES: Final = 512 * 1024
 #: If this part of `maxmemory` is in pages that could be freed, that comes before any eviction.
 _URGENT_PART: Final = 32
+#: An eviction then waits for a step for each of these new bytes of holes, up to a number of steps.
+_BYTES_PER_STEP: Final = 128 * 1024
+_MOST_STEPS: Final = 4
 #: A lower `maxmemory` counts bytes, because a few pages cannot be shared among all sizes.
 _PAGES_COUNT_FROM_BYTES: Final = 32 * 1024 * 1024
 #: Empty pages go back to the system after this time. A few stay for the next writes.
 _SPARE_MS: Final = 1000
-_SPARE_BYTES: Final = 1024 * 1024
+_SPARE_BYTES: Final = 512 * 1024
 #: What was in use during a round stays in its marked page, and is tried again after this time.
 _RETRY_MS: Final = 3000
 #: The work between two looks at the timer: about 50 microseconds of each kind.
@@ -42,6 +45,8 @@ class Defrag:
         self._ended_ms = self._clock.monotonic_ms
         #: When there were last only a few empty pages.
         self._few_spares_ms = self._clock.monotonic_ms
+        #: `PageUse.unused` after the last `catch_up`.
+        self._unused_bytes = 0
         self._is_alone = False
         #: The pieces that this node has moved.
         self.moves = 0
@@ -63,7 +68,7 @@ class Defrag:
     def apply_limit(self, limit_bytes: int) -> int:
         """Adapt to `maxmemory`; returns what counts for it besides the keys: the rest of pages."""
         use, budget = page_use(), self._keyspace.budget
-        allowed = max(2 * _WORTHWHILE_BYTES, (limit_bytes or use.held) // _URGENT_PART)
+        allowed = max(3 * _WORTHWHILE_BYTES, (limit_bytes or use.held) // _URGENT_PART)
         self._chore.high_backlog = allowed
         if limit_bytes < _PAGES_COUNT_FROM_BYTES:
             budget.unused_max_bytes = 1 << 62
@@ -72,22 +77,26 @@ class Defrag:
         return use.wasted if self._is_alone else 0
 
     def catch_up(self) -> None:
-        """Call this before evicting: it does a step if the chore is too far behind."""
-        budget, timer = self._keyspace.budget, self._timer
-        if not budget.is_fragmented:
+        """Call this before evicting: it does some steps if the chore is too far behind."""
+        if not self._keyspace.budget.is_fragmented:
             return
-        ends_ns = timer() + STEP_NS
+        # Large values make holes fast, and must not get ahead of the work for them.
+        grown_bytes = page_use().unused - self._unused_bytes
+        steps = max(1, min(grown_bytes // _BYTES_PER_STEP, _MOST_STEPS))
+        self._hurry(self._timer() + steps * STEP_NS)
+        self._unused_bytes = page_use().unused
+
+    def _hurry(self, ends_ns: int) -> None:
+        budget, timer = self._keyspace.budget, self._timer
         while page_use().spare > _SPARE_BYTES:
             release_page()
             if not budget.is_fragmented or timer() >= ends_ns:
                 return
         if self._step(lambda: timer() >= ends_ns):
             self._chore.wake()
-        else:
+        elif (use := page_use()).spare <= _SPARE_BYTES:
             # This node can do nothing about the rest, so commands must not keep asking.
-            use = page_use()
-            unused = use.held - use.live + min(use.spare, _SPARE_BYTES)
-            budget.unused_max_bytes = max(budget.unused_max_bytes, unused + _WORTHWHILE_BYTES)
+            budget.unused_max_bytes = max(budget.unused_max_bytes, use.unused + _WORTHWHILE_BYTES)
 
     def _backlog(self) -> int:
         """The bytes that can be freed now."""

@@ -109,7 +109,7 @@ class ResidentMemory:
         # Trimming holds up every client that needs the heap of C, for some microseconds per hole.
         # So within the limit, it waits until much has been freed, and the holes have merged.
         is_much = grown_bytes > max(_SLACK_BYTES, resident_bytes // _TRIMMED_PART)
-        if not (grown_bytes > slack_bytes if is_above else is_much and not is_freeing):
+        if not (grown_bytes > slack_bytes // 2 if is_above else is_much and not is_freeing):
             return False
         self._was_early, self._retry_ms = is_freeing, now_ms + _RETRY_MS
         return True

@@ -108,6 +108,7 @@ class ScriptState:
                 not session.gated
                 and session.rights is None
                 and gate.make_room is None
+                and not session.db.budget.is_exceeded
                 and not session.db.effects.observed
             )
         else:

@@ -112,7 +112,7 @@ cdef bint tour_key(AccessStats store, uint64_t *word, Tour *tour) except -1:
     cdef Entry *old = entry_of(word[0])
     cdef Entry *entry = <Entry *>relocated(old, tour)
     cdef uint64_t change = (<uint64_t>old ^ <uint64_t>entry) >> ADDRESS_BITS
-    cdef PyObject *value
+    cdef Reference reference
     cdef int index
     if change:
         for index in range(store.pool_count):
@@ -123,10 +123,12 @@ cdef bint tour_key(AccessStats store, uint64_t *word, Tour *tour) except -1:
     if not entry.shape & OBJECT:
         return True
     note_reference(entry)
-    value = reference_of(entry).value
+    reference = reference_of(entry)
     # Whoever else holds a collection may be in the middle of reading it.
-    if references_to(value) > 1 or not isinstance(<object>value, Collection):
+    if references_to(reference.value) > 1 or not isinstance(<object>reference.value, Collection):
         return True
+    reference.value = <PyObject *>relocated(reference.value, tour)
+    memcpy(value_of(entry), &reference, sizeof(Reference))
     tour.is_cut = False
-    (<Collection>value).move_blocks(tour)
+    (<Collection>reference.value).move_blocks(tour)
     return not tour.is_cut

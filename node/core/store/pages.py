@@ -21,6 +21,11 @@ class PageUse(NamedTuple):
     moved: int = 0
     moves: int = 0
 
+    @property
+    def unused(self) -> int:
+        """The resident bytes without any data."""
+        return self.held + self.spare - self.live
+
 
 def page_use() -> PageUse:
     """Look at the pages; this takes about a microsecond."""

@@ -1,6 +1,7 @@
 """What all collections have in common."""
 
 
+@cython.no_gc
 cdef class Collection:
     """A list, hash, set, sorted set or stream.
 
@@ -47,7 +48,10 @@ cdef class Collection:
         raise NotImplementedError
 
     cdef int move_blocks(self, Tour *tour) except -1:
-        """Pass all its memory through `relocated`: blocks in a fixed order, with `may_visit`."""
+        """Pass all its memory through `relocated`: blocks in a fixed order, with `may_visit`.
+
+        The object itself may just have moved, so this also mends the pointers into it.
+        """
         raise NotImplementedError
 
     cdef int clear(self) noexcept:

@@ -12,7 +12,7 @@ cdef enum:
     # The blocks of a new list need no allocation for their row.
     FEW_BLOCKS = 4
     # The memory of the object itself.
-    OBJECT_BYTES = 320
+    OBJECT_BYTES = 288
 
 cdef struct Block:
     char *text
@@ -181,7 +181,9 @@ cdef class Blocks(Collection):
 
     cdef int move_blocks(self, Tour *tour) except -1:
         cdef int64_t number
-        if self.blocks != self.few:
+        if self.places == FEW_BLOCKS:
+            self.blocks = self.few
+        else:
             self.blocks = <Block *>relocated(self.blocks, tour)
         for number in range(self.head + resume(tour, self.tail - self.head), self.tail):
             if not may_visit(tour):

@@ -30,7 +30,7 @@ cdef enum:
     LISTPACK = 1
     NUMBERS = 2
     # The memory of the object itself.
-    EMPTY_BYTES = 208
+    EMPTY_BYTES = 192
 
 cdef struct LongText:
     size_t size

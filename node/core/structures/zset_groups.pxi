@@ -7,6 +7,8 @@ at most the rest of its group.
 
 cdef enum:
     GROUP_MAX = 128
+    # The memory of the object itself.
+    ZSET_BYTES = 160
 
 cdef struct RankedBlock:
     char *at
@@ -60,7 +62,11 @@ cdef class BlockList(Collection):
     cdef void _begin(self) noexcept:
         self.single.at, self.single.room = <char *>NO_MEMBERS, 0
         self.blocks, self.block_count, self.block_room, self.free_number = &self.single, 1, 1, 0
-        self.size = self.long_count = self.used_bytes = 0
+        self.size, self.long_count, self.used_bytes = 0, 0, ZSET_BYTES
+
+    def estimate_bytes(self, samples):
+        """The memory that this takes; a small set lives in the entry of its key."""
+        return self.used_bytes - (0 if self.group_count else ZSET_BYTES)
 
     def crumble(self, int64_t count):
         """Free about this many members of a value that is no longer used; returns how many."""
@@ -303,6 +309,7 @@ cdef class BlockList(Collection):
     cdef int move_blocks(self, Tour *tour) except -1:
         cdef uint32_t number
         if not self.group_count:
+            self.blocks = &self.single
             self._move_block(&self.single, tour)
             return 0
         self.blocks = <RankedBlock *>relocated(self.blocks, tour)

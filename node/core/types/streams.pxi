@@ -7,12 +7,17 @@ cdef enum:
     LISTPACK_MAX = 1 << 30
     # Entries that are read at once to iterate over all.
     ENTRIES_AT_ONCE = 1000
+    # The memory of the object itself.
+    STREAM_BYTES = 336
 
 #: Where entries are encoded. All blocks have room for them before anything changes.
 cdef Buffer ENCODED_ENTRY
+#: Most streams share this, because a dict of their own could not be in a page.
+cdef dict NO_GROUPS = {}
 
 
 @cython.final
+@cython.no_gc
 cdef class StreamValue(Collection):
     cdef readonly StreamId first_id
     cdef public StreamId last_id, max_deleted_id
@@ -37,7 +42,7 @@ cdef class StreamValue(Collection):
     encoding = b"stream"
 
     def __cinit__(self, *args, **options):
-        self.groups = {}
+        self.groups, self.used_bytes = NO_GROUPS, STREAM_BYTES
 
     def __init__(self, limits=None):
         self.limits = limits or Limits()
@@ -70,10 +75,10 @@ cdef class StreamValue(Collection):
     cdef int clear(self) noexcept:
         clear_row(&self.nodes, &self.used_bytes)
         self.first_id = self.last_id = self.max_deleted_id = 0
-        self.size = self.entries_added = self.used_bytes = self.producer_bytes = 0
+        self.size = self.entries_added = self.producer_bytes = 0
+        self.used_bytes = STREAM_BYTES
         self.read_place, self.producers = 0, None
-        if self.groups:
-            self.groups = {}
+        self.groups = NO_GROUPS
         return 0
 
     cdef int move_blocks(self, Tour *tour) except -1:
@@ -347,6 +352,8 @@ cdef class StreamValue(Collection):
         """Create a group; None if it exists."""
         if name in self.groups:
             return None
+        if self.groups is NO_GROUPS:
+            self.groups = {}
         group = self.groups[name] = ConsumerGroup(name, last_id, entries_read)
         self.used_bytes += GROUP_BYTES + len(name)
         return group

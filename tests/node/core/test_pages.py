@@ -85,6 +85,15 @@ def test_a_tour_reaches_every_piece(work: int) -> None:
     assert page_use().live < before.live + 20_000
 
 
+@pytest.mark.parametrize("name", ["ListValue", "HashValue", "SetValue", "ZSetValue", "StreamValue"])
+def test_the_objects_of_collections_are_in_pages_and_count(name: str) -> None:
+    gc.collect()
+    before = page_use().live
+    values = [getattr(core, name)() for _ in range(1000)]
+    # The sanitizers add 16 bytes.
+    assert -32 <= (page_use().live - before) // 1000 - values[0].used_bytes <= 16
+
+
 def test_collections_in_use_stay_where_they_are() -> None:
     node = unobserved_node()
     for number in range(1, 4):

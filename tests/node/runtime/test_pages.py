@@ -1,0 +1,76 @@
+"""A real server keeps to its limit, returns memory, and survives if the system grants no more."""
+
+import re
+import resource
+import sys
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from clustrio.node.core import IS_COMPILED
+from clustrio.tools.dev.bench.limit import loads
+from clustrio.tools.dev.bench.limit.trial import MB, Scale, Trial
+from clustrio.tools.local.server_process import CLUSTRIO
+
+from ...support.servers import client_of, start_clustrio
+from ...support.waiting import wait_for
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
+    pytest.mark.skipif(not IS_COMPILED, reason="the plain core has no pages"),
+]
+
+_LOADS = (
+    *map(loads.strings, (200, 1500, 9000, 300, 40_000)),
+    loads.small("RPUSH", loads.text(600), 3),
+    loads.small("HSET", f"% {loads.text(1500)}", 3),
+    loads.small("ZADD", f"% %{loads.text(300)}", 8),
+    loads.small("XADD", f"* field {loads.text(1500)}", 1),
+    loads.large("SADD", loads.MEMBER + loads.text(500), batches=10),
+    loads.strings(20_000),
+)
+
+
+def test_the_limit_holds_when_sizes_and_types_change() -> None:
+    limit_bytes = 100 * MB
+    with Trial(CLUSTRIO, Scale(limit_bytes=limit_bytes)) as trial:
+        trial.configure("maxmemory-policy", "allkeys-random")
+        trial.configure("maxmemory", limit_bytes)
+        trial.writer(loads.strings(5000)).send_bytes(limit_bytes)
+        for load in _LOADS:
+            writer = trial.writer(load)
+            for _ in range(6):
+                writer.send_bytes(5 * MB)
+                assert trial.grown_bytes() < 1.1 * limit_bytes, load.request[:40]
+            writer.close()
+        assert int(trial.info("memory")["used_memory"]) > 0.9 * limit_bytes
+        trial.configure("maxmemory", limit_bytes // 2)
+        wait_for(lambda: trial.grown_bytes() < limit_bytes // 2 + 10 * MB)
+        trial.call("FLUSHALL", "ASYNC")
+        wait_for(lambda: trial.grown_bytes() < 10 * MB)
+
+
+def test_writes_are_refused_while_the_system_grants_no_memory() -> None:
+    with start_clustrio("--save", "") as server, client_of(server) as client:
+        found = re.search(r"VmData:\s*(\d+)", Path(f"/proc/{server.pid}/status").read_text())
+        assert found is not None
+        limit = int(found[1]) * 1024 + 40 * MB
+        resource.prlimit(server.pid, resource.RLIMIT_DATA, (limit, resource.RLIM_INFINITY))
+        element = b"x" * 3000
+        for number in count():
+            reply = client.call("RPUSH", f"list{number // 10}", *[element] * 20)
+            if reply.value != number % 10 * 20 + 20:
+                break
+        assert reply.value == b"OOM command not allowed when the system grants no more memory."
+        assert server.log().count("The system grants no more memory") == 1
+        for request in (("SET", "a", 1), ("EVAL", "return redis.call('SET', 'a', 1)", 0)):
+            assert "OOM" in str(client.call(*request).value)
+        # No write has happened in part, and all can be read.
+        lengths = [client.call("LLEN", f"list{each}").value for each in range(number // 10 + 1)]
+        assert lengths == [200] * (number // 10) + [number % 10 * 20]
+        assert number > 100
+        assert client.call("LINDEX", "list0", -1).value == element
+        client.call("DEL", *(f"list{each}" for each in range(10)))
+        wait_for(lambda: client.call("SET", "a", 1).value == b"OK")
