@@ -61,6 +61,7 @@ from .migration.transfers import KeyTransfers
 from .observe.standard import standard_sections
 from .observe.traffic import Traffic
 from .persistence.loading import Loading
+from .persistence.snapshots import Snapshots
 from .persistence.status import Persistence
 from .replication.shutdown import Shutdown
 from .replication.state import Replication
@@ -161,6 +162,7 @@ class Machine:
         """Create the parts that copy data: files, primary, replicas, slot migration."""
         add, make = self.parts.add, self.parts.make
         self.loading = add(make(Loading))
+        self.snapshots = add(make(Snapshots))
         self.persistence = add(make(Persistence))
         self.replication = add(make(Replication))
         shutdown = add(make(Shutdown))
@@ -217,10 +219,9 @@ class Machine:
         if self._switches.cron_is_paused or self.loading.is_active:
             return
         self._expiry.on_tick(self.config.active_expire_effort)
-        if self.persistence.child is None:
-            # Reading an object changes its reference count, and a child's snapshot would make the
-            # system copy the memory page.
-            self._field_expiry.forget_gone()
+        self._field_expiry.forget_gone()
+        if self.snapshots.current is None:
+            # This changes streams without their keys, so a snapshot would not notice.
             self._producer_expiry.run(self.clock.now_ms)
         self.clients.close_idle()
         for hook in self.ticks:

@@ -47,6 +47,9 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="generated commands for each command group (default: %(default)s)",
     )
     group.addoption(
+        "--snapshots", type=int, default=30, help="snapshots that are taken during commands"
+    )
+    group.addoption(
         "--fuzz-inputs",
         type=int,
         default=2_000,

@@ -70,10 +70,9 @@ class SlotTrimmer:
                 for key in keys:
                     effects.record_change(database.index, key, "g", b"")
             self.queue_deletions(database.index, slot, keys)
-        removed = database.take_slots(filled)
-        count = len(removed)
+        count = sum(map(database.keys_in_slot, filled))
         if count:
-            self._kernel.garbage.take(removed)
+            self._kernel.garbage.take(database.take_slots(filled))
             effects.deliver()
         return count
 

@@ -232,9 +232,8 @@ def _check_flush_mode(args: list[bytes]) -> None:
 
 
 def _clear(session: Session, db: Database) -> None:
-    removed = db.clear()
-    db.effects.dirty += len(removed)
-    session.kernel.garbage.take(removed)
+    db.effects.dirty += db.key_count()
+    session.kernel.garbage.take(db.clear())
 
 
 @command("FLUSHDB [ASYNC|SYNC]", "write", group="server", categories="keyspace dangerous")

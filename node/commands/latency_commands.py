@@ -119,14 +119,14 @@ def _advice(session: Session, found: list[Spikes]) -> str:
 
 _BUSY_DISK: Final = (
     "The disk keeps the server waiting: give it less other load, or be content with `appendfsync "
-    "everysec`. `no-appendfsync-on-rewrite yes` helps while a child writes."
+    "everysec`. `no-appendfsync-on-rewrite yes` helps during snapshots and rewrites."
 )
 #: Advice on events other than `command`.
 _ADVICE: Final = {
     "fast-command": "Even simple commands were slow: the machine has too little processor time or "
     "memory left for this process. Look for other load, and for swapping.",
-    "fork": "Snapshots and rewrites begin with a copy of the process, which takes longer the more "
-    "memory is used: make them rarer, or leave them to a replica.",
+    "snapshot-value": "A script, a transaction or the primary changed a large value that a "
+    "snapshot still needed, so it had to be written at once: split such values.",
     "aof-write": _BUSY_DISK,
     "aof-fsync-always": _BUSY_DISK,
     "expire-cycle": "Many keys die in the same moment: let their lifetimes differ a little.",

@@ -17,7 +17,7 @@ _SAVE_RUNS: Final = CommandError(b"ERR Background save already in progress")
 _REWRITE_RUNS: Final = CommandError(
     b"ERR Background append only file rewriting already in progress"
 )
-_CHILD_RUNS: Final = CommandError(
+_OTHER_RUNS: Final = CommandError(
     b"ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE SCHEDULE in "
     b"order to schedule a BGSAVE whenever possible."
 )
@@ -42,7 +42,7 @@ def save(session: Session, args: list[bytes], persistence: Persistence) -> bytes
 
 
 @command("BGSAVE [SCHEDULE|CANCEL]", "admin noscript no_async_loading")
-@since("1.0.0", "O(1) for the clients; O(N) in the number of keys for a child process")
+@since("1.0.0", "O(1) for the clients; O(N) in the number of keys in the background")
 def background_save(session: Session, args: list[bytes], persistence: Persistence) -> bytes:
     """Saves a snapshot in the background, or cancels that."""
     if len(args) == 2 and args[1].upper() == b"CANCEL":
@@ -53,9 +53,9 @@ def background_save(session: Session, args: list[bytes], persistence: Persistenc
     state = persistence
     if state.is_saving:
         raise _SAVE_RUNS
-    if state.child is not None or not session.may_block:
+    if state.run is not None or not session.may_block:
         if not is_patient and session.may_block:
-            raise _CHILD_RUNS
+            raise _OTHER_RUNS
         state.snapshots.schedule()
         return simple(b"Background saving scheduled")
     if not state.files.start_background_save():
@@ -64,8 +64,8 @@ def background_save(session: Session, args: list[bytes], persistence: Persistenc
 
 
 def _cancel(state: Persistence) -> bytes:
-    if state.is_saving and state.child is not None and not state.child.feeds_replicas:
-        state.files.stop_child()
+    if state.is_saving and state.run is not None and not state.run.feeds_replicas:
+        state.files.stop_saving()
         return simple(b"Background saving cancelled")
     if state.snapshots.is_scheduled:
         state.snapshots.schedule(False)
@@ -74,13 +74,13 @@ def _cancel(state: Persistence) -> bytes:
 
 
 @command("BGREWRITEAOF", "admin noscript no_async_loading")
-@since("1.0.0", "O(1) for the clients; O(N) in the number of keys for a child process")
+@since("1.0.0", "O(1) for the clients; O(N) in the number of keys in the background")
 def rewrite_aof(session: Session, args: list[bytes], persistence: Persistence) -> bytes:
     """Rewrites the append-only file in the background, which makes it smaller."""
     state = persistence
     if state.is_rewriting:
         raise _REWRITE_RUNS
-    if state.child is not None or not session.may_block:
+    if state.run is not None or not session.may_block:
         state.rewrites.schedule()
         # A manual request ignores the delay after failures.
         state.rewrites.forget_failures()

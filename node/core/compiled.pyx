@@ -39,6 +39,7 @@ include "structures/objects.pxi"
 include "structures/collections.pxi"
 include "store/table.pxi"
 include "store/eviction.pxi"
+include "store/saving.pxi"
 include "store/store.pxi"
 
 include "store/snapshot.pxi"

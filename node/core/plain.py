@@ -15,7 +15,7 @@ from .store.snapshot import checksum, decode_listpack, decode_texts, encode_elem
 from .store.store import Store
 from .types.hashes import HashValue
 from .types.lists import ListValue, add_listpack, list_nodes
-from .types.members import join_members
+from .types.members import join_members, some_fields
 from .types.registers import count_registers, unite_registers
 from .types.sets import SetValue, difference, intersection, union
 from .types.sketches import add_bits, has_bits, hash32, hash64
@@ -72,6 +72,7 @@ __all__ = [
     "page_use",
     "release_page",
     "save_scores",
+    "some_fields",
     "union",
     "unite_registers",
 ]

@@ -56,7 +56,7 @@ cdef class Limits:
 cdef class MemoryBudget:
     cdef public int64_t used_bytes, limit_bytes, evicted_count
     cdef public int64_t unused_max_bytes
-    cdef public bint is_frozen, is_limited, only_volatile
+    cdef public bint is_limited, only_volatile
     cdef public int order, samples
 
     def __cinit__(self):

@@ -149,7 +149,6 @@ class MemoryBudget:
 
     __slots__ = (
         "evicted_count",
-        "is_frozen",
         "is_limited",
         "limit_bytes",
         "only_volatile",
@@ -171,9 +170,6 @@ class MemoryBudget:
         self.evicted_count = 0
         #: How much of the resident pages may be unused before `is_fragmented` is set.
         self.unused_max_bytes = 1 << 62
-        #: Set while a child process reads the data: accesses are not recorded, because each one
-        #: would make the system copy a page.
-        self.is_frozen = False
 
     @property
     def is_exceeded(self) -> bool:

@@ -180,6 +180,8 @@ class Database(Store):
             if garbage is None:
                 return False
             garbage.free_later(replaced)
+        if how != "copy":
+            self.preserve_key(old)  # The same value can be changed under its new name.
         value, expiry, is_copy = self.stored(old), self.expiry(old), how == "copy"
         if is_copy:
             value = copy_value(value)
@@ -268,9 +270,25 @@ class Database(Store):
         self.metadata = {}
         return self.take_slots()
 
+    def take_slots(self, slots: list[int] | None = None) -> Removed:
+        """Remove all keys of these slots, or of all; returns those that no snapshot has taken."""
+        if self.saver is not None:
+            self.saver.on_removing(slots)
+        return super().take_slots(slots)
+
+    def adopt_slot(self, slot: int, other: Store) -> None:
+        """Move all keys of a slot from another database to this one, where the slot is empty."""
+        if other.saver is not None:
+            other.saver.on_moving(slot, self)
+        super().adopt_slot(slot, other)
+
     def exchange(self, other: Store) -> None:
         """Exchange the keys of two databases."""
         assert isinstance(other, Database)
         super().exchange(other)
         self.volatile_hashes, other.volatile_hashes = other.volatile_hashes, self.volatile_hashes
         self.metadata, other.metadata = other.metadata, self.metadata
+        self.saver, other.saver = other.saver, self.saver
+        for each in (self, other):
+            if each.saver is not None:
+                each.saver.on_exchanged(each)

@@ -123,10 +123,6 @@ class Keyspace:
         for database in self._databases.values():
             database.is_no_touch = is_paused
 
-    def freeze_uses(self, is_frozen: bool) -> None:
-        """Stop recording accesses while a child process shares the memory of the keys."""
-        self.budget.is_frozen = is_frozen
-
     def measure(self, wanted: bool) -> None:
         """Start or stop measuring the memory of collections. Starting visits every key."""
         self._measures = wanted

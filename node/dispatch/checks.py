@@ -82,6 +82,8 @@ class Checks:
         self.replication_rules: ReplicationRules = _NoReplication()
         #: Returns whether a request must wait, and parks its session in that case.
         self.postpone: Postponement | None = None
+        #: The same for writes to large values that a snapshot needs; the loop passes those here.
+        self.await_snapshot: Postponement | None = None
         #: Called with each executed request, by MONITOR; and with its reply, by COMMANDLOG.
         self.monitor: Monitor | None = None
         self.note_sizes: Callable[[Session, Command, list[bytes], bytes], None] | None = None

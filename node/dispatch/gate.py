@@ -258,7 +258,9 @@ class Gate(Checks):
                 raise refused(session, NO_MULTI_HERE)
             session.queue.append((command, args))
             return self.heard(session, QUEUED)
-        if self.postpone is not None and self.postpone(session, checked, args):
+        if (self.postpone is not None and self.postpone(session, checked, args)) or (
+            self.await_snapshot is not None and self.await_snapshot(session, checked, args)
+        ):
             # The request will be checked again, and must find ASKING still set.
             session.asking = was_asking
             return b""

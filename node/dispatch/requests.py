@@ -167,6 +167,7 @@ class RequestRunner:
             if (
                 command is None
                 or is_measured
+                or (command.is_write and session.db.saver is not None)
                 or session.gated
                 or (session.rights is not None and command.full_name not in session.rights)
                 or not command.low <= len(args) <= command.quick_high

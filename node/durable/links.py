@@ -214,7 +214,6 @@ class ShardLinks:
 
     def records(self) -> bytes | None:
         """The shard records for a snapshot; None if the node is in no durable shard."""
-        # This also runs in a child process, which must not change anything.
         return None if self._shard.member is None else b"\n".join(self._shard.notes())
 
 

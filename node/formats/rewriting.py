@@ -6,64 +6,84 @@ limited number of elements each. Streams and the values of extensions become RES
 short sequence of commands reproduces their full state.
 """
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from itertools import chain, islice
 from typing import Any, Final
 
 from ..core import HashValue, ListValue, SetValue, StreamValue, ZSetValue
+from ..core.store.saving import Item, Texts
 from ..data.database import Database
 from ..data.keyspace import Keyspace
 from ..data.module_types import Value
 from ..data.propagation import encode_command
 from ..values.numbers import format_double_17g
 from .rdb import encode_value
+from .rdb.layout import write_whole
 
 #: Elements in one command, as in Redis.
 _PORTION: Final = 64
 
 
+class CommandLayout:
+    """The `Layout` of a file of commands. `preamble` comes before them."""
+
+    texts: Texts | None = None
+
+    def __init__(self, functions: Sequence[bytes] = (), preamble: bytes = b"") -> None:
+        self._functions, self._preamble = functions, preamble
+
+    def needs_survey(self, database: Database) -> bool:
+        """There are no versions."""
+        return False
+
+    def survey(self, value: object) -> None:
+        """There are no versions."""
+
+    def signature(self) -> bytes:
+        """The preamble."""
+        return self._preamble
+
+    def head(self, databases: Sequence[Database]) -> bytes:
+        """The commands that create the functions, and the metadata of extensions."""
+        parts = [encode_command((b"FUNCTION", b"LOAD", code)) for code in self._functions]
+        for database in databases:
+            if database.metadata:
+                parts.append(self.select(database.index))
+                parts += (encode_command(each.command) for each in database.metadata.values())
+        return b"".join(parts)
+
+    def select(self, index: int) -> bytes:
+        """SELECT."""
+        return encode_command((b"SELECT", b"%d" % index))
+
+    def sizes(self, keys: int, volatile_keys: int) -> bytes:
+        """No command says that."""
+        return b""
+
+    def pieces(self, database: Database, item: Item) -> Iterator[bytes]:
+        """The commands that create a key."""
+        key, value, at_ms = item
+        if type(value) is StreamValue or isinstance(value, Value):
+            payload = encode_value(value)
+            yield encode_command((b"RESTORE", key, b"%d" % (at_ms or 0), payload, b"ABSTTL"))
+            return
+        yield from map(encode_command, commands_for(key, value))
+        if at_ms is not None:
+            yield encode_command((b"PEXPIREAT", key, b"%d" % at_ms))
+
+    def note_written(self, piece: bytes) -> None:
+        """There is no checksum."""
+
+    def end(self) -> bytes:
+        """The last command is the end."""
+        return b""
+
+
 def write_commands(
-    keyspace: Keyspace,
-    functions: Sequence[bytes] = (),
-    *,
-    piece_bytes: int = 1 << 16,
-    on_keys: Callable[[int], None] | None = None,
+    keyspace: Keyspace, functions: Sequence[bytes] = (), *, piece_bytes: int = 1 << 16
 ) -> Iterator[bytes]:
-    """Everything, in pieces; the data must not change meanwhile.
-
-    `on_keys` is called with the number of keys after each slot.
-    """
-    parts = [encode_command((b"FUNCTION", b"LOAD", code)) for code in functions]
-    size = sum(map(len, parts))
-    for database in (*keyspace.existing(), *keyspace.staged):
-        if not database.key_count() and not database.metadata:
-            continue
-        parts.append(encode_command((b"SELECT", b"%d" % database.index)))
-        kept = (each.command for each in database.metadata.values())
-        for command in chain(kept, _commands_of(database, on_keys)):
-            data = encode_command(command)
-            parts.append(data)
-            size += len(data)
-            if size >= piece_bytes:
-                yield b"".join(parts)
-                parts.clear()
-                size = 0
-    yield b"".join(parts)
-
-
-def _commands_of(
-    database: Database, on_keys: Callable[[int], None] | None
-) -> Iterator[Sequence[bytes]]:
-    for slot in database.filled_slots():
-        for key, value, at_ms in database.items_of_slot(slot):
-            if type(value) is StreamValue or isinstance(value, Value):
-                yield b"RESTORE", key, b"%d" % (at_ms or 0), encode_value(value), b"ABSTTL"
-                continue
-            yield from commands_for(key, value)
-            if at_ms is not None:
-                yield b"PEXPIREAT", key, b"%d" % at_ms
-        if on_keys is not None:
-            on_keys(database.keys_in_slot(slot))
+    """Everything, in pieces; the data must not change meanwhile."""
+    return write_whole(keyspace, CommandLayout(functions), None, piece_bytes)
 
 
 def replace_key(

@@ -54,7 +54,8 @@ def memory_use(
     peers = replication.peers
     # The backlog and all waiting replicas share one copy. Replicas may need more than its
     # configured size.
-    held = max((held, *(peer.session.unsent_bytes for peer in peers)))
+    held = max((held, *(peer.session.output_bytes for peer in peers)))
+    held += sum(peer.spooled_bytes for peer in peers)
     kept = max(0, held - kernel.config.repl_backlog_size) if peers else 0
     return MemoryUse(
         data=sum(map(database_bytes, kernel.keyspace.existing()))

@@ -12,19 +12,17 @@ def _status(failed: object) -> str:
     return "err" if failed else "ok"
 
 
-def _child_fields(kernel: Kernel, persistence: Persistence) -> list[Field]:
-    """The progress of the child process that is saving."""
-    child = persistence.child
-    if child is None:
-        copied = peak = heard_s = done = total = 0
-    else:
-        copied, peak = child.copied_bytes, child.copied_peak_bytes
-        heard_s = max(0, kernel.clock.now_ms - child.heard_ms) // 1000
-        done, total = child.keys_done, child.keys_total
+def _progress_fields(persistence: Persistence) -> list[Field]:
+    """The progress of a snapshot. Its spool is all that it has in place of copied pages."""
+    snapshot = None if persistence.run is None else persistence.run.snapshot
+    size = peak = done = total = 0
+    if snapshot is not None:
+        size, peak = snapshot.spool.memory_bytes, snapshot.spool.peak_bytes
+        done, total = snapshot.keys_done, snapshot.keys_total
     return [
         ("current_cow_peak", peak),
-        ("current_cow_size", copied),
-        ("current_cow_size_age", heard_s),
+        ("current_cow_size", size),
+        ("current_cow_size_age", 0),
         ("current_fork_perc", f"{100 * done / total if total else 0:.2f}"),
         ("current_save_keys_processed", done),
         ("current_save_keys_total", total),
@@ -34,34 +32,34 @@ def _child_fields(kernel: Kernel, persistence: Persistence) -> list[Field]:
 def persistence(kernel: Kernel, loading: Loading, persistence: Persistence) -> Sequence[Field]:
     """The state of snapshots and of the append-only file."""
     state = persistence
-    snapshots, rewrites, child = state.snapshots, state.rewrites, state.child
-    child_s = max(0, kernel.clock.now_ms - child.started_ms) // 1000 if child is not None else -1
+    snapshots, rewrites, run = state.snapshots, state.rewrites, state.run
+    run_s = max(0, kernel.clock.now_ms - run.started_ms) // 1000 if run is not None else -1
     has_aof = state.aof_state is not AofState.OFF
     fields: list[Field] = [
         ("loading", int(loading.is_active)),
         ("async_loading", int(loading.is_aside)),
-        *_child_fields(kernel, persistence),
+        *_progress_fields(persistence),
         ("rdb_changes_since_last_save", state.dirty),
         ("rdb_bgsave_in_progress", int(state.is_saving)),
         ("rdb_last_save_time", state.last_save_s),
         ("rdb_last_bgsave_status", _status(snapshots.last_failed)),
         ("rdb_last_bgsave_time_sec", snapshots.last_took_s),
-        ("rdb_current_bgsave_time_sec", child_s if state.is_saving else -1),
+        ("rdb_current_bgsave_time_sec", run_s if state.is_saving else -1),
         ("rdb_saves", snapshots.count),
         ("rdb_saves_consecutive_failures", snapshots.failures),
-        ("rdb_last_cow_size", snapshots.last_copied_bytes),
+        ("rdb_last_cow_size", snapshots.last_peak_bytes),
         ("rdb_last_load_keys_expired", loading.keys_expired),
         ("rdb_last_load_keys_loaded", loading.keys_loaded),
         ("aof_enabled", int(has_aof)),
         ("aof_rewrite_in_progress", int(state.is_rewriting)),
         ("aof_rewrite_scheduled", int(rewrites.is_scheduled)),
         ("aof_last_rewrite_time_sec", rewrites.last_took_s),
-        ("aof_current_rewrite_time_sec", child_s if state.is_rewriting else -1),
+        ("aof_current_rewrite_time_sec", run_s if state.is_rewriting else -1),
         ("aof_last_bgrewrite_status", _status(rewrites.last_failed)),
         ("aof_rewrites", rewrites.count),
         ("aof_rewrites_consecutive_failures", rewrites.failures),
         ("aof_last_write_status", _status(state.aof_write_error or state.aof_sync_error)),
-        ("aof_last_cow_size", rewrites.last_copied_bytes),
+        ("aof_last_cow_size", rewrites.last_peak_bytes),
         ("module_fork_in_progress", 0),
         ("module_fork_last_cow_size", 0),
     ]

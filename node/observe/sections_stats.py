@@ -64,8 +64,8 @@ def stats(
         ("keyspace_hits", sum(database.hits for database in databases)),
         ("keyspace_misses", sum(database.misses for database in databases)),
         *_pubsub_fields(pubsub),
-        ("latest_fork_usec", persistence.last_fork_us),
-        ("total_forks", persistence.fork_count),
+        ("latest_fork_usec", 0),
+        ("total_forks", 0),
         ("migrate_cached_sockets", transfers.count_connections()),
         (
             "slave_expires_tracked_keys",

@@ -113,8 +113,6 @@ class Traffic:
             self._next_sample_ms = now_ms + _SAMPLE_EVERY_MS
             for rate in self._rates:
                 rate.sample(now_ms)
-        if self._persistence.child is not None:
-            return  # Reading values would make the system copy their memory.
         if now_ms >= self._next_measure_ms or now_ms < self._measured_ms:
             databases = len(self._kernel.keyspace.existing())
             self._measured_ms = now_ms

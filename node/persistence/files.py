@@ -10,13 +10,13 @@ class DataFiles(Protocol):
         """Write a snapshot while all clients wait; False if that failed."""
 
     def start_background_save(self) -> bool:
-        """Write a snapshot in a child process; False if it could not be started."""
+        """Write a snapshot in the background; False if it could not be started."""
 
     def start_rewrite(self) -> bool:
-        """Write a new base in a child process; False if it could not be started."""
+        """Write a new base in the background; False if it could not be started."""
 
-    def stop_child(self) -> None:
-        """Stop the child that is writing."""
+    def stop_saving(self) -> None:
+        """Stop the snapshot or rewrite that is running."""
 
     def prepare_shutdown(self, save: bool | None, force: bool) -> bool:
         """Write everything to disk; False if the node cannot shut down.
@@ -50,10 +50,10 @@ class NoFiles:
 
     start_background_save = start_rewrite = reload_aof = save_now
 
-    def stop_child(self) -> None:
-        """There is no child."""
+    def stop_saving(self) -> None:
+        """Nothing is running."""
 
-    flush_aof = stop_child
+    flush_aof = stop_saving
 
     def prepare_shutdown(self, save: bool | None, force: bool) -> bool:
         """Nothing can be saved."""

@@ -20,6 +20,8 @@ from ..errors import CommandError
 from .aof_positions import Position, PositionReader, maybe_position, position_in
 from .files import DataFiles, NoFiles
 from .loading import Loading
+from .snapshot import Snapshot
+from .snapshots import Snapshots
 
 _CANNOT_SAVE: Final = CommandError(
     b"MISCONF Redis is configured to save RDB snapshots, but it's currently unable to persist to "
@@ -35,8 +37,8 @@ REWRITE_FAILURES_FREE: Final = 3
 _REWRITE_DELAY_MAX_MINUTES: Final = 60
 
 
-class ChildKind(Enum):
-    """The task of the child process; the values are those of Redis."""
+class RunKind(Enum):
+    """What is written in the background; the values are those of Redis."""
 
     SNAPSHOT = "RDB"
     REWRITE = "AOF"
@@ -52,23 +54,19 @@ class AofState(Enum):
 
 
 @define
-class ChildRun:
-    """A child process, and what it has reported."""
+class Run:
+    """A snapshot or a rewrite in the background."""
 
-    kind: ChildKind
+    kind: RunKind
     #: Whether the snapshot is sent to replicas instead of being kept.
     feeds_replicas: bool
-    keys_total: int
     started_ms: int
-    heard_ms: int
-    keys_done: int = 0
-    #: The memory that was copied because it changed, and the most so far.
-    copied_bytes: int = 0
-    copied_peak_bytes: int = 0
+    #: None while the files are being prepared.
+    snapshot: Snapshot | None = None
 
 
 @define
-class ChildStats:
+class RunStats:
     """The statistics of all snapshots, or of all rewrites of the AOF."""
 
     #: Until CONFIG RESETSTAT; `failures` counts consecutive ones.
@@ -78,7 +76,8 @@ class ChildStats:
     last_try_ms: int = 0
     #: In seconds; -1 before the first one.
     last_took_s: int = -1
-    last_copied_bytes: int = 0
+    #: The most memory that its spool took.
+    last_peak_bytes: int = 0
     is_scheduled: bool = False
 
     def schedule(self, wanted: bool = True) -> None:
@@ -104,20 +103,20 @@ class Persistence:
     """The persistence state of one node."""
 
     #: Counted until CONFIG RESETSTAT.
-    delayed_syncs = fork_count = last_fork_us = 0
+    delayed_syncs = 0
 
-    def __init__(self, kernel: Kernel, gate: Gate, loading: Loading) -> None:
+    def __init__(self, kernel: Kernel, gate: Gate, loading: Loading, walks: Snapshots) -> None:
+        self._walks = walks
         self._kernel = kernel
         self._gate = gate
         self._loading = loading
-        self.snapshots, self.rewrites = ChildStats(), ChildStats()
+        self.snapshots, self.rewrites = RunStats(), RunStats()
         self.last_save_s = kernel.clock.now_ms // 1000
-        #: How many changes there had been at the latest snapshot, and when the child was started.
+        #: How many changes there had been at the latest snapshot, and when the next one began.
         #: Their count itself is never set back: a command that changes it is propagated.
         self._changes_saved = 0
-        self._changes_before_child = 0
-        self.child: ChildRun | None = None
-        self._keys_total = 0
+        self._changes_before_run = 0
+        self.run: Run | None = None
         #: How much of the replication stream the loaded data has, if that is known.
         self.loaded_position: Position | None = None
         # Metadata of the last snapshot that was loaded.
@@ -158,17 +157,22 @@ class Persistence:
     def reset_counts(self) -> None:
         """CONFIG RESETSTAT."""
         self.snapshots.count = self.rewrites.count = self.rewrites.failures = 0
-        self.delayed_syncs = self.fork_count = self.last_fork_us = 0
+        self.delayed_syncs = 0
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether a run can begin without first completing the walk of an aborted one."""
+        return self.run is None and self._walks.current is None
 
     @property
     def is_saving(self) -> bool:
-        """Whether a child is writing a snapshot."""
-        return self.child is not None and self.child.kind is ChildKind.SNAPSHOT
+        """Whether a snapshot is being written in the background."""
+        return self.run is not None and self.run.kind is RunKind.SNAPSHOT
 
     @property
     def is_rewriting(self) -> bool:
-        """Whether a child is rewriting the AOF."""
-        return self.child is not None and self.child.kind is ChildKind.REWRITE
+        """Whether the AOF is being rewritten."""
+        return self.run is not None and self.run.kind is RunKind.REWRITE
 
     # --- snapshots ------------------------------------------------------------------------------
 
@@ -188,88 +192,68 @@ class Persistence:
         """DEBUG LOADAOF: the data is what is on disk."""
         self._changes_saved = self._kernel.keyspace.effects.dirty
 
-    def on_save_failed(self) -> None:
-        """The child for a snapshot could not be started."""
-        self.snapshots.last_try_ms = self._kernel.clock.now_ms
-        self.snapshots.fail()
-        self.recheck()
-
     def on_flush_all(self) -> None:
         """All data was deleted, so running snapshots are obsolete, for the disk and for replicas.
 
         With save points, a new snapshot is saved at once.
         """
         if self.is_saving:
-            self.files.stop_child()
+            self.files.stop_saving()
         if self._kernel.config.save and not self._loading.is_active:
             self.files.save_now()
 
-    def prepare_child(self) -> None:
-        """Prepare for a new child process.
-
-        Statistics are computed now, because after the fork, the system would have to copy each
-        memory page that this touches.
-        """
-        existing = self._kernel.keyspace.existing()
-        self._keys_total = sum(each.key_count() for each in existing)
-
-    def begin_child(self, kind: ChildKind, *, feeds_replicas: bool = False) -> None:
-        """A child process was started."""
+    def begin_run(self, kind: RunKind, *, feeds_replicas: bool = False) -> None:
+        """A snapshot or a rewrite begins."""
         now_ms = self._kernel.clock.now_ms
-        self.child = ChildRun(kind, feeds_replicas, self._keys_total, now_ms, now_ms)
-        self._kernel.keyspace.freeze_uses(True)
-        if kind is ChildKind.SNAPSHOT:
-            self._changes_before_child = self._kernel.keyspace.effects.dirty
+        self.run = Run(kind, feeds_replicas, now_ms)
+        if kind is RunKind.SNAPSHOT:
+            self._changes_before_run = self._kernel.keyspace.effects.dirty
         runs = self._stats_of(kind)
         runs.last_try_ms, runs.is_scheduled = now_ms, False
 
-    def _stats_of(self, kind: ChildKind) -> ChildStats:
-        return self.snapshots if kind is ChildKind.SNAPSHOT else self.rewrites
+    def watch(self, snapshot: Snapshot) -> None:
+        """Show the progress of the run's snapshot."""
+        assert self.run is not None
+        self.run.snapshot = snapshot
 
-    def on_child_progress(self, keys: int, copied_bytes: int) -> None:
-        """Record the child's progress: processed keys and copied memory."""
-        child = self.child
-        assert child is not None
-        child.keys_done, child.copied_bytes = keys, copied_bytes
-        child.copied_peak_bytes = max(child.copied_peak_bytes, copied_bytes)
-        child.heard_ms = self._kernel.clock.now_ms
+    def _stats_of(self, kind: RunKind) -> RunStats:
+        return self.snapshots if kind is RunKind.SNAPSHOT else self.rewrites
 
-    def end_child(self) -> ChildRun:
-        """Record the end of the child, whatever its result."""
-        child, self.child = self.child, None
-        assert child is not None
-        self._kernel.keyspace.freeze_uses(False)
-        return child
+    def end_run(self) -> Run:
+        """Record the end of the run, whatever its result."""
+        run, self.run = self.run, None
+        assert run is not None
+        return run
 
-    def _end_run(self, *, is_success: bool, was_ordered: bool = False) -> None:
-        child = self.end_child()
-        runs = self._stats_of(child.kind)
-        runs.last_took_s = max(0, self._kernel.clock.now_ms - child.started_ms) // 1000
+    def _count_run(self, *, is_success: bool, was_ordered: bool = False) -> None:
+        run = self.end_run()
+        runs = self._stats_of(run.kind)
+        runs.last_took_s = max(0, self._kernel.clock.now_ms - run.started_ms) // 1000
         if is_success:
-            runs.last_copied_bytes = child.copied_peak_bytes
+            runs.last_peak_bytes = 0 if run.snapshot is None else run.snapshot.spool.peak_bytes
             runs.succeed()
         elif not was_ordered:
             runs.fail()
 
     def on_background_saved(self) -> None:
-        """The child has saved its snapshot."""
-        self._end_run(is_success=True)
-        self._changes_saved = self._changes_before_child
+        """A snapshot written in the background is on disk."""
+        self._count_run(is_success=True)
+        self._changes_saved = self._changes_before_run
         self.last_save_s = self._kernel.clock.now_ms // 1000
         self.recheck()
 
     def on_background_save_failed(self, *, was_ordered: bool = False) -> None:
-        """The child has failed; if it was stopped on purpose, writes are still accepted."""
-        self._end_run(is_success=False, was_ordered=was_ordered)
+        """That has failed; if it was stopped on purpose, writes are still accepted."""
+        self._count_run(is_success=False, was_ordered=was_ordered)
         self.recheck()
 
     def on_rewritten(self) -> None:
         """A rewrite has finished, and the AOF has a new base."""
-        self._end_run(is_success=True)
+        self._count_run(is_success=True)
 
     def on_rewrite_failed(self, *, was_ordered: bool = False) -> None:
         """A rewrite has failed; the AOF is unchanged."""
-        self._end_run(is_success=False, was_ordered=was_ordered)
+        self._count_run(is_success=False, was_ordered=was_ordered)
 
     def on_snapshot_read(
         self, keys: int, expired: Sequence[tuple[int, bytes]], facts: dict[bytes, bytes]
@@ -292,7 +276,7 @@ class Persistence:
 
     def on_tick(self) -> None:
         """Start what is due: scheduled work first, then save points, then growth of the AOF."""
-        if self.child is not None:
+        if not self.is_idle:
             return
         if self.rewrites.is_scheduled and not self._must_rewrite_wait():
             self.rewrites.is_scheduled = False

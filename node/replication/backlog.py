@@ -2,9 +2,7 @@
 
 It is a queue of the chunks that were written, shared with the output buffers of the replicas, so
 the cost of appending doesn't depend on its size. Only whole chunks are dropped, so the backlog can
-slightly exceed its configured size. It exceeds it by much more while replicas load a snapshot,
-because they need the stream that follows. As in Redis, offsets count the bytes of the stream from
-1.
+slightly exceed its configured size. As in Redis, offsets count the bytes of the stream from 1.
 """
 
 from collections import deque
@@ -17,9 +15,6 @@ class Backlog:
         self.size_bytes = size_bytes
         self.first_offset = next_offset
         self.next_offset = next_offset
-        #: Nothing from this offset on may be dropped, because a replica will need it; None if there
-        #: is no such replica.
-        self._needed_from: int | None = None
         self._chunks: deque[bytes] = deque()
 
     @property
@@ -44,16 +39,9 @@ class Backlog:
         self.size_bytes = size_bytes
         self._trim()
 
-    def keep_from(self, offset: int | None) -> None:
-        """Keep everything from this offset on, whatever its size; None applies the maximum size."""
-        self._needed_from = offset
-        self._trim()
-
     def _trim(self) -> None:
         chunks = self._chunks
         end = self.next_offset - self.size_bytes
-        if self._needed_from is not None:
-            end = min(end, self._needed_from)
         while chunks and self.first_offset + len(chunks[0]) <= end:
             self.first_offset += len(chunks.popleft())
         if chunks and len(chunks[0]) > self.size_bytes and end > self.first_offset:

@@ -1,8 +1,8 @@
 """The replicas of a node: their state, and how far each has got.
 
 A replica that needs a full synchronization waits for the next snapshot. The stream after the start
-of the snapshot is held back until the replica has received the snapshot. It is not copied: the
-backlog keeps it for all replicas.
+of the snapshot is held back until the replica has received the snapshot. It waits in a spool, so it
+takes little memory, and is then sent as fast as the replica reads it.
 """
 
 from collections.abc import Callable
@@ -10,6 +10,7 @@ from enum import Enum
 from typing import Final, Protocol
 
 from ..dispatch.session import ClientFeature, Session
+from ..persistence.spool import MEMORY_BYTES, Spill, Spool
 from .replica import PrimaryAddress
 
 
@@ -37,13 +38,6 @@ _SHOWN = {
 }
 #: The first major version of Valkey with a format of its own.
 _VALKEY_FORMAT_SINCE: Final = 9
-#: States in which the stream is held back.
-_HOLDING = (
-    PeerState.SNAPSHOT_IS_WRITTEN,
-    PeerState.SNAPSHOT_IS_STREAMED,
-    PeerState.TRANSFER,
-    PeerState.MUST_CONFIRM,
-)
 
 
 class Peer(ClientFeature):
@@ -77,6 +71,8 @@ class Peer(ClientFeature):
         self.waits_since_ms = 0
         #: The offset at the start of its snapshot; it gets the stream from there later.
         self._snapshot_offset = 0
+        #: The stream from there on, as far as it has not been sent.
+        self._held: Spool | None = None
         #: The offset from which it has received the stream; None if it hasn't yet.
         self.stream_from: int | None = None
 
@@ -121,36 +117,52 @@ class Peer(ClientFeature):
         return self.state is not PeerState.NEW
 
     @property
-    def held_from(self) -> int | None:
-        """The first offset of the stream that is held back during the snapshot, or None."""
-        return self._snapshot_offset + 1 if self.state in _HOLDING else None
+    def is_behind(self) -> bool:
+        """Whether some of the stream is held back."""
+        return self._held is not None
+
+    @property
+    def spooled_bytes(self) -> int:
+        """The memory of what is held back."""
+        return 0 if self._held is None else self._held.memory_bytes
 
     def attach(self, member_id: str) -> None:
         """Handle the introduction of a member of this durable shard."""
         self.member_id = member_id
 
-    def begin_snapshot(self, offset: int) -> None:
+    def begin_snapshot(self, offset: int, spill: Spill) -> None:
         """Start a snapshot for it, of the data at the current offset."""
         self.state = PeerState.SNAPSHOT_IS_WRITTEN
         self._snapshot_offset = offset
+        self._held = None if self.only_snapshot else Spool(spill)
         self.session.held_bytes = 0
 
     def feed(self, chunk: bytes) -> None:
         """Send the next part of the stream."""
-        if self.state is PeerState.ONLINE:
+        if self._held is not None:
+            self._held.add(chunk)
+            self.session.held_bytes = self._held.size_bytes
+        elif self.state is PeerState.ONLINE:
             self.session.push(chunk)
-        elif self.session.held_bytes is not None:
-            self.session.held_bytes += len(chunk)
 
-    def go_online(self, now_ms: int, held: list[bytes]) -> None:
-        """Send what was held back, after it has received the snapshot."""
+    def go_online(self, now_ms: int) -> None:
+        """It has received the snapshot; call `catch_up` while it `is_behind`."""
         self.state = PeerState.ONLINE
         self.stream_from = self._snapshot_offset
-        self.session.held_bytes = None
         self.acked_ms = now_ms
-        if held:
-            self.session.outbox += held
-            self.session.wake()
+        # This little has never left the memory.
+        if self._held is not None and self._held.size_bytes <= MEMORY_BYTES // 2:
+            self.catch_up()
+
+    def catch_up(self) -> None:
+        """Send some of what was held back. Raises OSError."""
+        held = self._held
+        assert held is not None
+        left_bytes = max(0, held.size_bytes - MEMORY_BYTES // 2)
+        while held.size_bytes > left_bytes:
+            self.session.push(held.take())
+        self.session.held_bytes = held.size_bytes or None
+        self._held = held if held.size_bytes else None
 
     def needs_gate(self, session: Session) -> bool:
         """The gate refuses data to replicas, and drops replies to them."""
@@ -158,6 +170,7 @@ class Peer(ClientFeature):
 
     def on_stop(self, session: Session) -> None:
         """The connection has ended."""
+        self._held = None
         self._on_gone(self)
 
 
@@ -217,6 +230,9 @@ class SnapshotSender(Protocol):
 
     def send_snapshots(self) -> None:
         """Send a snapshot to the replicas that are waiting for one."""
+
+    def send_held(self, peer: Peer) -> None:
+        """Call `catch_up` whenever a replica has room, until it is no longer behind."""
 
     def tune(self, peer: Peer) -> None:
         """Set the socket options for a new replica."""

@@ -23,6 +23,7 @@ from ..features.blocking import BlockedClients
 from ..features.leases import Leases
 from ..features.output_limits import OutputLimits
 from ..persistence.aof_positions import Position
+from ..persistence.spool import Spill, no_spill
 from ..persistence.status import Persistence
 from .backlog import Backlog
 from .cron import ReplicationCron
@@ -262,26 +263,15 @@ class Replication:
         if self._snapshot_sender is not None:
             self._snapshot_sender.send_snapshots()
 
-    def begin_snapshot(self, peers: list[Peer]) -> None:
+    def begin_snapshot(self, peers: list[Peer], spill: Spill = no_spill) -> None:
         """Start a snapshot of the current data for these replicas."""
         # The reader of a snapshot has not selected a database.
         self._stream.forget_database()
         for peer in peers:
-            peer.begin_snapshot(self.offset)
+            peer.begin_snapshot(self.offset, spill)
             if not peer.is_ancient:
                 words = b"+FULLRESYNC %b %d\r\n" % (self.history.identity, self.offset)
                 peer.session.push(words)
-        self._keep_what_is_held()
-
-    def _keep_what_is_held(self) -> None:
-        """Make the backlog keep everything that replicas will need after their snapshots."""
-        if self.backlog is not None:
-            self.backlog.keep_from(
-                min(
-                    (peer.held_from for peer in self.peers if peer.held_from is not None),
-                    default=None,
-                )
-            )
 
     def on_ack(self, peer: Peer, offset: int, synced_offset: int | None) -> None:
         """Process an acknowledgement: the offset, and maybe the offset on disk."""
@@ -302,11 +292,9 @@ class Replication:
         if peer.only_snapshot:
             peer.session.close(after_reply=False)
             return
-        held_from = peer.held_from
-        assert self.backlog is not None
-        assert held_from is not None
-        peer.go_online(self._kernel.clock.now_ms, self.backlog.since(held_from))
-        self._keep_what_is_held()
+        peer.go_online(self._kernel.clock.now_ms)
+        if peer.is_behind and self._snapshot_sender is not None:
+            self._snapshot_sender.send_held(peer)
         self._kernel.log.notice(f"Synchronization with replica {self.name(peer)} succeeded")
         for listener in self.online_listeners:
             listener()
@@ -320,7 +308,6 @@ class Replication:
         if peer in self.peers:
             self.figures.settle(peer)
             self.peers.remove(peer)
-            self._keep_what_is_held()
             self._lonely_since_ms = self._kernel.clock.now_ms
             self._kernel.log.notice(f"Connection with replica {self.name(peer)} lost.")
             self.failover.check()

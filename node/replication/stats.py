@@ -42,7 +42,7 @@ class ReplicationStats:
     def _sent_to(self, peer: Peer) -> int:
         if peer.stream_from is None:
             return 0
-        return max(0, self._replication.offset - peer.stream_from - peer.session.output_bytes)
+        return max(0, self._replication.offset - peer.stream_from - peer.session.unsent_bytes)
 
     @property
     def sent_bytes(self) -> int:

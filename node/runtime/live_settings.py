@@ -17,7 +17,7 @@ from .cluster.bus import UNIDENTIFIED_LINKS_MAX
 from .system.config_files import DiskFiles, replace_file
 from .system.log import RedisLog
 
-#: Descriptors for purposes other than clients: listeners, files, child processes.
+#: Descriptors for purposes other than clients: listeners, files, pipes.
 RESERVED_DESCRIPTORS: Final = 32
 #: One link to each member, and one from it.
 _LINKS_PER_MEMBER: Final = 2

@@ -133,9 +133,7 @@ class Server:
         self.slot_sender: SlotSender | None = None
         self.extension_work = ExtensionWork(self.plane, self.tls.maybe_bus_contexts)
         self.machine.parts[Workers].connect(self.extension_work)
-        self.full_sync = FullSyncSender(
-            self.plane, log, self.persistence.disk, self.persistence.child
-        )
+        self.full_sync = FullSyncSender(self.plane, log, self.persistence)
         self.replica_link = ReplicaLink(
             self.plane, log, self.persistence, self.tls.maybe_replication_contexts
         )
@@ -273,7 +271,6 @@ class Server:
             self.log.warning(_PLAIN_CORE)
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._watch_signals)
-            await nursery.start(self.persistence.run)
             await nursery.start(self._load_and_announce)
             for listener in self.listeners:
                 self.plane.listen(listener, self.admit)

@@ -29,9 +29,9 @@ def reply_before_the_aof() -> None:
 
 
 def rewrite_after_full_sync() -> None:
-    """The AOF of a replica begins only when a child has written all data again."""
+    """The AOF of a replica begins only when a rewrite has written all data again."""
 
-    def refuse(self: AofFiles, snapshot: str) -> str:
+    def refuse(self: AofFiles, snapshot: str, close: object) -> str:
         raise OSError(errno.EPERM, os.strerror(errno.EPERM))
 
     AofFiles.begin_with = refuse  # type: ignore[method-assign]

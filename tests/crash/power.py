@@ -8,7 +8,7 @@ machine could find when the power is back.
 import json
 import os
 import shutil
-import signal
+import threading
 from collections.abc import Callable
 from pathlib import Path
 from typing import Final
@@ -20,7 +20,7 @@ Names = dict[str, int | None]
 
 
 class ForgetfulDisk(FaultyDisk):
-    """Ends all processes of the node at its operation number `at`, counted in each of them.
+    """Ends the node at its operation number `at`.
 
     Files are known by their inodes, which links in `shadow` keep from being used again.
     """
@@ -38,10 +38,6 @@ class ForgetfulDisk(FaultyDisk):
                     self._note_contents(file.fileno())
             self._note_names(folder)
 
-    def kill(self) -> None:
-        """End the node and its children: their process group is their own."""
-        os.killpg(0, signal.SIGKILL)
-
     # --- what is durable ------------------------------------------------------------------------
 
     def _know(self, descriptor: int, path: str) -> None:
@@ -51,13 +47,13 @@ class ForgetfulDisk(FaultyDisk):
 
     def _note_contents(self, descriptor: int) -> None:
         inode = str(os.fstat(descriptor).st_ino)
-        beside = self._shadow / "synced" / f"{inode}.{os.getpid()}"
+        beside = self._shadow / "synced" / f"{inode}.{threading.get_ident()}"
         shutil.copyfile(self._shadow / "known" / inode, beside)
         beside.replace(self._shadow / "synced" / inode)
 
     def _note_names(self, path: str) -> None:
         place = _stored_names(self._shadow, os.path.relpath(Path(path).absolute(), self._data))
-        beside = place.with_suffix(f".{os.getpid()}")
+        beside = place.with_suffix(f".{threading.get_ident()}")
         beside.write_text(json.dumps(_names(Path(path or "."))))
         beside.replace(place)
 

@@ -90,9 +90,11 @@ class Node:
         self.machine.tick(lambda: False)
         self.plane.listen()
 
-    async def wait_for_child(self) -> None:
-        """Until no child runs."""
-        while self.machine.persistence.child is not None:
+    async def wait_for_run(self) -> None:
+        """Until no snapshot or rewrite runs."""
+        while self.machine.persistence.run is not None:
+            self.machine.chores.run_until(bool)
+            self.plane.listen(0.01)
             await trio.lowlevel.checkpoint()
 
     async def write_rest(self) -> None:
@@ -141,15 +143,10 @@ async def _live(disk: Disk, settings: str, story: Story, writable: int) -> int:
         os.write(writable, f"{text}\n".encode())
 
     node = Node(disk, settings)
-    code = DONE
-    async with trio.open_nursery() as nursery:
-        await nursery.start(node.files.run)
-        if await node.files.load_at_start(lambda: None):
-            await story(node, tell)
-        else:
-            code = NOT_LOADED
-        nursery.cancel_scope.cancel()
-    return code
+    if not await node.files.load_at_start(lambda: None):
+        return NOT_LOADED
+    await story(node, tell)
+    return DONE
 
 
 def broken(directory: Path) -> str:

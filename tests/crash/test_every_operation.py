@@ -19,7 +19,7 @@ KILLED = -9
 #: More operations than any story here has.
 OPERATIONS_MAX = 200
 #: What the story writes and is told of.
-WRITES = 4
+WRITES = 5
 ALWAYS = 'appendonly yes\nappendfsync always\nsave ""\n'
 EVERY_SECOND = 'appendonly yes\nsave ""\n'
 
@@ -39,7 +39,11 @@ async def write_and_rewrite(node: Node, tell: Callable[[str], None]) -> None:
     write()
     node.call("BGREWRITEAOF")
     write()
-    await node.wait_for_child()
+    # Now the new increment is in use.
+    while (run := node.machine.persistence.run) is not None and run.snapshot is None:
+        node.plane.listen(None)
+    write()
+    await node.wait_for_run()
     write()
     await node.write_rest()
 
@@ -138,12 +142,16 @@ def test_without_fsync_for_each_write_the_node_lives_on(fault: str, tmp_path: Pa
 
 
 @pytest.mark.parametrize("fault", [KILL, SHORT, "ENOSPC", "EIO"])
-def test_a_snapshot_is_the_old_one_or_the_new_one(fault: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("order", ["SAVE", "BGSAVE"])
+def test_a_snapshot_is_the_old_one_or_the_new_one(order: str, fault: str, tmp_path: Path) -> None:
     settings = 'save ""\n'
 
     async def save(node: Node, tell: Callable[[str], None]) -> None:
         node.call("SET", "key:2", "2")
-        if node.call("SAVE") == "OK":
+        reply = node.call(order)
+        node.call("SET", "key:1", "changed afterwards")
+        await node.wait_for_run()
+        if isinstance(reply, str) and not node.machine.persistence.snapshots.last_failed:
             tell("2")
 
     async def first(node: Node, tell: Callable[[str], None]) -> None:
@@ -151,7 +159,7 @@ def test_a_snapshot_is_the_old_one_or_the_new_one(fault: str, tmp_path: Path) ->
         assert node.call("SAVE") == "OK"
 
     outcomes = set()
-    for at in range(1, 12):
+    for at in range(1, 8):
         directory = tmp_path / str(at)
         directory.mkdir()
         assert run_story(directory, Disk(), settings, first) == (DONE, [])

@@ -1,4 +1,4 @@
-"""What replicas and their primaries have on disk: restarts, logs, snapshots, and one child."""
+"""What replicas and their primaries have on disk: restarts, logs, and snapshots."""
 
 import os
 import signal
@@ -65,7 +65,7 @@ def test_a_primary_goes_on_with_its_replicas_after_a_restart(upper: str, lower: 
             # Else it is asked at the end how far it is, which would be missing, too.
             acked = f"offset={info(primary)['master_repl_offset']},"
             wait_for(lambda: acked in info(primary)["slave0"])
-            # The child that made the copy may be about to end.
+            # The snapshot for the replica may be about to end.
             wait_for(lambda: primary.call("SAVE").text == b"OK")
         restart(top)
         with client_of(top) as primary:
@@ -208,7 +208,7 @@ def test_what_a_full_sync_brought_is_on_the_disk_of_a_replica_that_never_syncs()
         assert [each.number for each in primary.call("WAITAOF", 0, 1, 8000).items] == [0, 1]
 
 
-def test_only_one_child_writes_at_a_time() -> None:
+def test_only_one_snapshot_runs_at_a_time() -> None:
     options = ("--rdb-key-save-delay", "2000")
     with serving(*options) as (upper, primary), serving() as (_, replica):
         primary.call("DEBUG", "POPULATE", 2000)
@@ -224,7 +224,7 @@ def test_only_one_child_writes_at_a_time() -> None:
         assert not list(upper.folder.glob("temp-*"))
 
 
-def test_a_child_that_saves_old_data_does_not_outlive_the_snapshot() -> None:
+def test_saving_old_data_ends_with_a_full_sync() -> None:
     options = ("--rdb-key-save-delay", "2000")
     with serving() as (_, primary), serving(*options) as (lower, replica):
         replica.call("DEBUG", "POPULATE", 3000, "old")

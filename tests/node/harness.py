@@ -85,7 +85,7 @@ class MemoryFiles:
         self.reload_aof: Callable[[], bool] = nothing.reload_aof
         self.reload: Callable[[bool, bool, bool], bool] = nothing.reload
         self.prepare_shutdown: Callable[[bool | None, bool], bool] = nothing.prepare_shutdown
-        self.stop_child: Callable[[], None] = nothing.stop_child
+        self.stop_saving: Callable[[], None] = nothing.stop_saving
         self.flush_aof: Callable[[], None] = nothing.flush_aof
         self.aof_position: Callable[[], int] = nothing.aof_position
         self.aof_buffer_bytes: Callable[[], int] = nothing.aof_buffer_bytes

@@ -1,4 +1,4 @@
-"""Saving and loading of a real server process: children that die, long loads, broken files."""
+"""Saving and loading of a real server process: stopped saves, long loads, broken files."""
 
 import os
 import signal
@@ -31,39 +31,30 @@ def info(client: RawClient) -> dict[str, str]:
     return dict(line.split(":", 1) for line in lines if ":" in line)
 
 
-def child_of(server: ServerProcess) -> int:
-    """The process number of the one child, from the log."""
-    lines = [line for line in server.log().splitlines() if "started by pid" in line]
-    return int(lines[-1].rsplit(" ", 1)[1])
-
-
 @pytest.mark.parametrize(
-    ("order", "in_progress", "status", "words"),
+    ("order", "in_progress", "status", "target"),
     [
-        ("BGSAVE", "rdb_bgsave_in_progress", "rdb_last_bgsave_status", "Background saving"),
+        ("BGSAVE", "rdb_bgsave_in_progress", "rdb_last_bgsave_status", "dump.rdb"),
         (
             "BGREWRITEAOF",
             "aof_rewrite_in_progress",
             "aof_last_bgrewrite_status",
-            "Background AOF rewrite",
+            "appendonlydir/appendonly.aof.1.base.rdb",
         ),
     ],
 )
-def test_a_child_that_is_killed(
-    order: str, in_progress: str, status: str, words: str, tmp_path: Path
+def test_a_file_that_cannot_be_installed(
+    order: str, in_progress: str, status: str, target: str, tmp_path: Path
 ) -> None:
     with start(tmp_path, "--save", "") as server, client_of(server) as client:
         client.call("DEBUG", "POPULATE", "1000")
-        client.call("CONFIG", "SET", "rdb-key-save-delay", "10000")
+        (tmp_path / target).mkdir(parents=True)
         assert client.call(order).kind == b"+"
-        assert info(client)[in_progress] == "1"
-        assert client.call("SET", "meanwhile", "served").text == b"OK"
-        os.kill(child_of(server), signal.SIGKILL)
         wait_for(lambda: info(client)[in_progress] == "0")
         assert info(client)[status] == "err"
-        assert f"{words} terminated by signal 9" in server.log()
+        assert "on disk: Is a directory" in server.log()
         assert not list(tmp_path.glob("temp-*"))
-        client.call("CONFIG", "SET", "rdb-key-save-delay", "0")
+        (tmp_path / target).rmdir()
         assert client.call(order).kind == b"+"
         wait_for(lambda: info(client)[in_progress] == "0")
         assert info(client)[status] == "ok"

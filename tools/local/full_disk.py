@@ -2,13 +2,11 @@
 
 A node in a thread writes through a `FillableDisk`, which raises ENOSPC. A process, of Clustrio or
 another server, gets RLIMIT_FSIZE, and hence EFBIG ("File too large"). Existing files can still be
-read, truncated, renamed and removed. Child processes are affected, too. Freeing the disk takes
-effect at once.
+read, truncated, renamed and removed. Freeing the disk takes effect at once.
 """
 
 import contextlib
 import errno
-import mmap
 import os
 import sys
 from pathlib import Path
@@ -26,17 +24,15 @@ class FillableDisk(Disk):
     """A disk that can be full."""
 
     def __init__(self, *, is_full: bool = False) -> None:
-        # Shared memory, so that forked children see changes.
-        self._state = mmap.mmap(-1, 1)
-        self.set_full(is_full=is_full)
+        self._is_full = is_full
 
     def set_full(self, *, is_full: bool) -> None:
         """Fill the disk, or free it."""
-        self._state[0] = is_full
+        self._is_full = is_full
 
     def write(self, descriptor: int, data: bytes | memoryview) -> int:
         """Raise an error if the disk is full."""
-        if self._state[0] and data:
+        if self._is_full and data:
             raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
         return super().write(descriptor, data)
 

@@ -279,6 +279,7 @@ cdef class Call(Words):
         cdef Entry *entry = self.first.place.entry
         cdef size_t size = max(old.size, <size_t>wanted)
         cdef bint is_object = entry != NULL and entry.shape & OBJECT
+        self.store.preserve(&self.first.place, True)
         if is_object and type(<object>reference_of(entry).value) is bytearray:
             if size > old.size:
                 value = <object>reference_of(entry).value
@@ -304,6 +305,7 @@ cdef class Call(Words):
     cdef int append_string(self, int index, Word old, Word more, const char *event) except -1:
         cdef Entry *entry = self.first.place.entry
         cdef Word text
+        self.store.preserve(&self.first.place, True)
         if entry != NULL and entry.shape & OBJECT:
             value = <object>reference_of(entry).value
             if type(value) is bytearray:
@@ -367,6 +369,8 @@ cdef class Call(Words):
     cdef Collection _value_at(self, Opened *opened, uint32_t kind):
         cdef Entry *entry = opened.place.entry
         cdef Collection value
+        if self.is_write:
+            self.store.preserve(&opened.place, True)
         if entry != NULL and entry.shape & OBJECT:
             found = <object>reference_of(entry).value
             if type(found) is not COLLECTIONS[kind >> KIND_SHIFT]:

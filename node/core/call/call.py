@@ -345,6 +345,7 @@ class Call:
 
     def edit(self, index: int, old: Word, size: int) -> Word:
         """The string of an open key for `set_byte`, extended with zeros to at least this size."""
+        self._store.preserve_key(self.words[index])
         text: Any = old
         if type(text) is not bytearray:
             text = bytearray(old)
@@ -360,6 +361,7 @@ class Call:
 
     def append_string(self, index: int, old: Word, more: Word, event: bytes) -> None:
         """Append to the string of an open key."""
+        self._store.preserve_key(self.words[index])
         value = self._store.stored(self.words[index])
         if type(value) is bytearray:
             value += more

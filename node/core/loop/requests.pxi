@@ -49,6 +49,22 @@ cdef inline bint is_foreign(Store store, Word *key) noexcept:
             and not isinstance(<object>reference_of(entry).value, Collection))
 
 
+cdef bint may_wait(Store store, CommandBase command, Word *words, int count) noexcept:
+    """Whether a request writes a key that may be large, and that a snapshot still needs."""
+    cdef int index = command.first_key
+    cdef int last = command.last_key if command.last_key >= 0 else count + command.last_key
+    cdef Place place
+    if not command.is_write or index <= 0:
+        return command.is_write and index < 0
+    while index <= min(last, count - 1):
+        place = store.find(words[index].at, words[index].size)
+        if (store.is_unsaved_at(&place) and place.entry.shape & OBJECT
+                and type(<object>reference_of(place.entry).value) is not bytes):
+            return True
+        index += max(1, command.key_step)
+    return False
+
+
 cdef inline bint may_call(SessionBase client, CommandBase command) except -1:
     """Whether the user may call a command with any arguments."""
     return client.rights is None or command.full_name in client.rights

@@ -25,7 +25,9 @@ cdef enum:
     # The kind of a packed collection: LIST, HASH and so on.
     KIND_SHIFT = 3
     KIND_MASK = 56
-    SHAPE_BITS = 6
+    # Differs from the `mark` of its slot while a snapshot still needs the key; see `saving.py`.
+    MARK = 64
+    SHAPE_BITS = 7
     # At most this many keys of a slot are measured.
     MEASURED_KEYS = 32
     # A word: the hash, one bit for keys with an expiry time, and the address of the entry, which is
@@ -69,7 +71,7 @@ cdef struct Reference:
 
 cdef struct Slot:
     uint64_t *words
-    uint32_t count, homes, room
+    uint32_t count, homes, room, mark
 
 # A part of a request.
 cdef struct Word:

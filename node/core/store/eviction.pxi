@@ -36,7 +36,7 @@ cdef class AccessStats(Table):
     cdef inline void touch(self, Entry *entry) noexcept:
         """Record an access."""
         cdef uint32_t stamp, counter, above
-        if self.is_no_touch or self.budget.is_frozen:
+        if self.is_no_touch:
             return
         stamp = self.first_stamp()
         if self.access_metric == FREQUENCY:

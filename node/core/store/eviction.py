@@ -60,7 +60,7 @@ class AccessStats:
         return self.clock.now_ms // 1000 & _STAMP_MASK
 
     def _touch(self, key: bytes) -> None:
-        if self.is_no_touch or self.budget.is_frozen:
+        if self.is_no_touch:
             return
         stamp = self._first_stamp()
         if self.access_metric == FREQUENCY:

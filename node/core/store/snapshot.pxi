@@ -230,7 +230,16 @@ cdef int add_text(Buffer *buffer, const char *at, size_t size) except -1:
     return add(buffer, at, size)
 
 
-cdef int add_saved(Store store, Entry *entry, Buffer *buffer) except -1:
+cdef int add_saved_text(Buffer *buffer, Word text, size_t longest, encode) except -1:
+    cdef bytes encoded
+    if text.size <= longest:
+        return add_text(buffer, text.at, text.size)
+    encoded = encode(object_of(&text))
+    return add(buffer, PyBytes_AS_STRING(encoded), PyBytes_GET_SIZE(encoded))
+
+
+cdef int add_saved(AccessStats store, Entry *entry, Buffer *buffer, size_t longest,
+                   encode) except -1:
     """Write a string, with its key and all that is known of it."""
     cdef char code
     cdef int64_t end_ms
@@ -249,32 +258,8 @@ cdef int add_saved(Store store, Entry *entry, Buffer *buffer) except -1:
         add_length(buffer, store.idle_of(entry))
     code = PLAIN_STRING
     add(buffer, &code, 1)
-    add_text(buffer, key_of(entry), key_size(entry))
-    return add_text(buffer, value_of(entry), value_size(entry))
-
-
-cdef save_strings(Store store, uint32_t number, uint32_t index, size_t longest, size_t most):
-    """Write the strings of a slot from an index on; see `store.py`."""
-    cdef Slot *slot = &store.slots[number % SLOT_COUNT]
-    cdef Buffer buffer
-    cdef Entry *entry
-    cdef list others = []
-    memset(&buffer, 0, sizeof(buffer))
-    try:
-        while index < slot.room and buffer.size < most:
-            if slot.words[index]:
-                entry = entry_of(slot.words[index])
-                if (entry.shape & (OBJECT | KIND_MASK) or key_size(entry) > longest
-                        or value_size(entry) > longest):
-                    end_ms = end_ms_of(entry) if entry.shape & VOLATILE else None
-                    others.append((key_object(entry), store.value_object(entry), end_ms))
-                else:
-                    add_saved(store, entry, &buffer)
-            index += 1
-        text = PyBytes_FromStringAndSize(buffer.at, buffer.size)
-        return text, others, index if index < slot.room else 0
-    finally:
-        free(buffer.at)
+    add_saved_text(buffer, Word(key_of(entry), key_size(entry)), longest, encode)
+    return add_saved_text(buffer, Word(value_of(entry), value_size(entry)), longest, encode)
 
 
 # --- texts in collections -------------------------------------------------------------------------

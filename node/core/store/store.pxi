@@ -1,7 +1,7 @@
 """What commands do with the keys of a database; `store.py` explains the methods."""
 
 
-cdef class Store(AccessStats):
+cdef class Store(Saving):
     """The keys of one database."""
 
     cdef public EffectsBase effects
@@ -82,6 +82,8 @@ cdef class Store(AccessStats):
         if place.is_expired:
             self._on_expired(key)
             return None
+        if may_change:
+            self.preserve(&place, True)
         self.touch(place.entry)
         was_packed = not place.entry.shape & OBJECT
         value = self.value_object(place.entry)
@@ -140,6 +142,7 @@ cdef class Store(AccessStats):
         cdef uint32_t stamp = self.first_stamp()
         cdef char *at
         if old != NULL:
+            self.preserve(place, False)
             if old.shape & OBJECT:
                 freed = reference_of(old).value
             if self.access_metric == FREQUENCY:
@@ -154,7 +157,7 @@ cdef class Store(AccessStats):
         if kind == OBJECT:
             note_reference(entry)
         entry.use = stamp << 8 | (<uint32_t>size if size < 256 else 0)
-        entry.shape = <uint32_t>length << SHAPE_BITS | flags
+        entry.shape = <uint32_t>length << SHAPE_BITS | self.slots[place.slot].mark | flags
         at = <char *>(entry + 1)
         if flags & VOLATILE:
             memcpy(at, &end_ms, 8)
@@ -275,6 +278,7 @@ cdef class Store(AccessStats):
         cdef Entry *entry = old
         cdef size_t size = entry_size(old), before
         cdef bint was_volatile = old.shape & VOLATILE
+        self.preserve(place, True)
         if was_volatile != (end_ms != NO_END):
             before = memory_of(old)
             size = size - 8 if was_volatile else size + 8
@@ -316,13 +320,17 @@ cdef class Store(AccessStats):
         items.store, items.slot = self, slot % SLOT_COUNT
         return items
 
+    def can_adopt(self, uint32_t slot, Store other not None):
+        return (not self.slots[slot % SLOT_COUNT].room and self.measures == other.measures
+                and (not self.count or not memcmp(self.secret, other.secret, sizeof(self.secret))))
+
     def adopt_slot(self, uint32_t slot, Store other):
         cdef Place place
         cdef Slot table
         cdef uint32_t index
         slot %= SLOT_COUNT
-        if (self.secret[0] == other.secret[0] and self.secret[1] == other.secret[1]
-                and self.measures == other.measures and not self.slots[slot].room):
+        if self.can_adopt(slot, other):
+            self.secret[0], self.secret[1] = other.secret[0], other.secret[1]
             other._detach(slot, &table)
             self.slots[slot] = table
             self.count += table.count
@@ -366,9 +374,6 @@ cdef class Store(AccessStats):
         size, count = load_strings(self, <const unsigned char *>PyBytes_AS_STRING(data) + start,
                                    PyBytes_GET_SIZE(data) - start, oldest_ms)
         return start + size, count
-
-    def save_strings(self, uint32_t slot, uint32_t start, size_t longest, size_t most_bytes):
-        return save_strings(self, slot, start, longest, most_bytes)
 
     # --- memory -----------------------------------------------------------------------------------
 

@@ -9,8 +9,8 @@ from typing import Any, Final, TypeVar
 from ....slots.hashing import SLOT_COUNT, key_slot
 from ...errors import WRONG_TYPE
 from ..state import FREQUENCY, KEY_BYTES, LIFETIME_BYTES, ClockBase, EffectsBase, MemoryBudget
-from .eviction import AccessStats
 from .removed import Removed
+from .saving import Saving
 
 #: A stored value: bytes, bytearray, or one of the collection classes of `values/`.
 Value = Any
@@ -28,7 +28,7 @@ _MEASURED_KEYS: Final = 32
 _CHOSEN_AT_ONCE: Final = 16
 
 
-class Store(AccessStats):
+class Store(Saving):
     """The keys of one database: one dict per slot, another one for expiry times.
 
     So counting, listing, scanning, moving and emptying a slot touch no other keys. The slot is the
@@ -111,13 +111,15 @@ class Store(AccessStats):
         value = self.look(key)
         if value is None:
             return None
+        self.preserve_key(key)
         self._touch(key)
         return value
 
     def get(self, key: bytes) -> Value | None:
         """The value of `key`. Counts as an access, and as a hit or a miss."""
-        value = self.for_write(key)
+        value = self.look(key)
         if value is not None:
+            self._touch(key)
             self.hits += 1
             return value
         self.misses += 1
@@ -189,18 +191,9 @@ class Store(AccessStats):
         """
         return start, 0
 
-    def save_strings(
-        self, slot: int, start: int, longest: int, most_bytes: int
-    ) -> tuple[bytes, list[tuple[bytes, Value, int | None]], int]:
-        """Write keys of a slot for a snapshot, from `start` (at first 0) until `most_bytes`.
-
-        Returns the text, the keys that are left to the caller, and where to continue (0: done).
-        Left are those with collections, and texts above `longest` bytes. This store writes none.
-        """
-        return b"", list(self.items_of_slot(slot)), 0
-
     def _store(self, slot: int, key: bytes, value: Value) -> bool:
         """Returns whether the key is new."""
+        self.preserve_key(key, may_change=False)
         values = self._values[slot]
         old = values.get(key)
         if old is None:
@@ -225,6 +218,7 @@ class Store(AccessStats):
 
     def remove(self, key: bytes) -> bool:
         """Like `delete`, even if the key has expired."""
+        self.preserve_key(key, may_change=False)
         slot = key_slot(key)
         value = self._values[slot].pop(key, None)
         if value is None:
@@ -283,6 +277,7 @@ class Store(AccessStats):
         slot = key_slot(key)
         if key not in self._values[slot]:
             return
+        self.preserve_key(key)
         ends = self._ends[slot]
         if key not in ends:
             self.lifetime_count += 1
@@ -291,6 +286,7 @@ class Store(AccessStats):
 
     def persist(self, key: bytes) -> bool:
         """Remove the expiry time of a key; False if it had none."""
+        self.preserve_key(key)
         if self._ends[key_slot(key)].pop(key, None) is None:
             return False
         self.lifetime_count -= 1
@@ -399,8 +395,13 @@ class Store(AccessStats):
             self._count(-LIFETIME_BYTES * len(ends))
             self.lifetime_count -= len(ends)
             taken.append(values)
+            self._unsaved.pop(slot, None)
             self._values[slot], self._ends[slot] = {}, {}
         return Removed(taken)
+
+    def can_adopt(self, slot: int, other: "Store") -> bool:
+        """Whether `adopt_slot` takes the keys as they are, so that unsaved ones remain so."""
+        return not self._values[slot]
 
     def adopt_slot(self, slot: int, other: "Store") -> None:
         """Move all keys of a slot from another store to this one, where the slot is empty."""
@@ -409,7 +410,9 @@ class Store(AccessStats):
             if end_ms is not None:
                 self.set_expiry(key, end_ms)
             self._stamps[key] = self._first_stamp()
-        other.take_slots([slot])
+        if slot in other._unsaved:
+            self._unsaved[slot] = other._unsaved[slot]
+        Store.take_slots(other, [slot])
 
     def exchange(self, other: "Store") -> None:
         """Exchange the keys of two stores."""
@@ -418,6 +421,7 @@ class Store(AccessStats):
             "_ends",
             "_stamps",
             "_sizes",
+            "_unsaved",
             "_candidates",
             "_round",
             "lifetime_count",

@@ -186,6 +186,18 @@ cdef class Table:
             number, threshold, last = (number + 1) % SLOT_COUNT, 0, 0
         return number
 
+    # --- snapshots --------------------------------------------------------------------------------
+
+    cdef inline bint is_unsaved_at(self, Place *place) noexcept:
+        return place.entry != NULL and place.entry.shape & MARK != self.slots[place.slot].mark
+
+    cdef inline int preserve(self, Place *place, bint may_change) except -1:
+        """Call this before a key changes or goes. `may_change`: its value stays in the store."""
+        return self._preserve(place, may_change) if self.is_unsaved_at(place) else 0
+
+    cdef int _preserve(self, Place *place, bint may_change) except -1:
+        raise NotImplementedError
+
     # --- inserting and removing -------------------------------------------------------------------
 
     cdef inline void count_bytes(self, int64_t more) noexcept:
@@ -221,7 +233,7 @@ cdef class Table:
         """Build a table with this many homes, and the space that is needed after the last one."""
         cdef Slot new
         cdef uint32_t index, last = 0
-        new.homes, new.count = homes, slot.count
+        new.homes, new.count, new.mark = homes, slot.count, slot.mark
         for index in range(slot.room):
             if slot.words[index]:
                 last = max(last, home_of(&new, slot.words[index] >> HASH_SHIFT)) + 1
@@ -246,6 +258,7 @@ cdef class Table:
         cdef Slot *slot = &self.slots[place.slot]
         cdef uint32_t index = place.index
         cdef Entry *entry = place.entry
+        self.preserve(place, False)
         while (index + 1 < slot.room and slot.words[index + 1]
                and home_of(slot, slot.words[index + 1] >> HASH_SHIFT) <= index):
             slot.words[index] = slot.words[index + 1]

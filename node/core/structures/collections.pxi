@@ -62,7 +62,7 @@ cdef class Collection:
 cdef enum:
     # Native collections up to this size are freed at once.
     FREED_BYTES = 1048576
-    KINDS = 1 << (SHAPE_BITS - KIND_SHIFT)
+    KINDS = (KIND_MASK >> KIND_SHIFT) + 1
 
 #: The classes of collections by the numbers of their packed forms; None: still in Python.
 cdef list COLLECTIONS = [None] * KINDS

@@ -132,16 +132,16 @@ cdef inline ListValue list_at(Call call, int index):
 # --- snapshots ------------------------------------------------------------------------------------
 
 
-def list_nodes(ListValue value not None, int64_t longest):
-    """The nodes of a list in a snapshot: listpacks, and texts above `longest` bytes."""
+def list_nodes(ListValue value not None, int64_t longest, uint32_t start, int64_t most):
+    """Nodes of a list in a snapshot; see `lists.py`. A position counts blocks."""
     cdef Buffer node
     cdef Block *block
     cdef Word text
-    cdef int64_t number = value.head, count
+    cdef int64_t number = value.head + start, count
     cdef list nodes = []
     memset(&node, 0, sizeof(node))
     try:
-        while number < value.tail:
+        while number < value.tail and len(nodes) < most:
             block = &value.blocks[number]
             text = text_of(block.text + block.start)
             if block.count == 1 and <int64_t>text.size > longest:
@@ -157,7 +157,7 @@ def list_nodes(ListValue value not None, int64_t longest):
                 number += 1
                 block += 1
             nodes.append((False, listpack_of(&node, count)))
-        return nodes
+        return nodes, number - value.head if number < value.tail else 0
     finally:
         free(node.at)
 

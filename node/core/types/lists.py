@@ -166,10 +166,13 @@ def list_at(call: Call, index: int) -> ListValue:
     return call.open(index, ListValue, "l")
 
 
-def list_nodes(value: ListValue, longest: int) -> list[tuple[bool, bytes]] | None:
-    """The nodes of a list in a snapshot, if the core can encode them.
+def list_nodes(
+    value: ListValue, longest: int, start: int, most: int
+) -> tuple[list[tuple[bool, bytes]], int] | None:
+    """At most `most` nodes of a list in a snapshot, if the core can encode them.
 
-    Each is a listpack, or (True) a text above `longest` bytes.
+    Each is a listpack, or (True) a text above `longest` bytes. They begin at a position (at first
+    0); the next one is returned, too, and is 0 at the end.
     """
     return None
 

@@ -198,29 +198,42 @@ cdef class Members(Buckets):
                 return hash >> 32
 
 
-def join_members(Members value not None, size_t longest, encode):
-    """Encode all texts for a snapshot; see `members.py`."""
+def join_members(Members value not None, size_t longest, encode, uint32_t start, size_t most_bytes):
+    """Encode texts for a snapshot; see `members.py`. A position is the number of a bucket."""
     cdef Member member
     cdef Walk walk
     cdef Buffer buffer
-    memset(&walk, 0, sizeof(Walk))
+    cdef uint32_t bucket = start
+    if start and start >= value.bucket_count:
+        raise IndexError("the collection has changed")
     memset(&buffer, 0, sizeof(Buffer))
+    walk.bucket, walk.offset = start, 0
     try:
         while value.next(&walk, &member):
+            if walk.bucket != bucket and buffer.size >= most_bytes:
+                return PyBytes_FromStringAndSize(buffer.at, buffer.size), walk.bucket
+            bucket = walk.bucket
             add_saved_text(&buffer, member.text, longest, encode)
             if value.has_values:
                 add_saved_text(&buffer, member.value, longest, encode)
-        return PyBytes_FromStringAndSize(buffer.at, buffer.size)
+        return PyBytes_FromStringAndSize(buffer.at, buffer.size), 0
     finally:
         free(buffer.at)
 
 
-cdef int add_saved_text(Buffer *buffer, Word text, size_t longest, encode) except -1:
-    cdef bytes encoded
-    if text.size <= longest:
-        return add_text(buffer, text.at, text.size)
-    encoded = encode(object_of(&text))
-    return add(buffer, PyBytes_AS_STRING(encoded), PyBytes_GET_SIZE(encoded))
+def some_fields(Members value not None, uint32_t start):
+    cdef Member member
+    cdef Walk walk
+    cdef list found = []
+    if start and start >= value.bucket_count or not value.has_values:
+        raise IndexError("the collection has changed")
+    walk.bucket, walk.offset = start, 0
+    while value.next(&walk, &member):
+        if walk.bucket != start:
+            return found, walk.bucket
+        found.append((object_of(&member.text), object_of(&member.value),
+                      None if member.end_ms == NO_END else member.end_ms))
+    return found, 0
 
 
 # --- random members -------------------------------------------------------------------------------

@@ -11,9 +11,20 @@ from ..call.call import Call
 REPEATED_PICKS_MAX: Final = 1 << 22
 
 
-def join_members(value: Any, longest: int, encode: Callable[[bytes], bytes]) -> bytes:
-    """Encode all texts for a snapshot. `encode` encodes at least those above `longest` bytes."""
-    return b"".join(map(encode, value.texts()))
+def join_members(
+    value: Any, longest: int, encode: Callable[[bytes], bytes], start: int, most_bytes: int
+) -> tuple[bytes, int]:
+    """Encode texts for a snapshot, from a position (at first 0) until about `most_bytes`.
+
+    Also returns the next position, or 0 at the end; this core gets there at once. `encode` encodes
+    at least the texts above `longest` bytes.
+    """
+    return b"".join(map(encode, value.texts())), 0
+
+
+def some_fields(value: Any, start: int) -> tuple[list[tuple[bytes, bytes, int | None]], int]:
+    """The same for the fields of a hash, with their values and expiry times, and not encoded."""
+    return [(field, text, value.maybe_expiry_ms(field)) for field, text in value.items()], 0
 
 
 def reply_random(call: Call, members: Indexed) -> None:

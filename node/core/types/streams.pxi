@@ -429,7 +429,11 @@ cdef class StreamValue(Collection):
         """The first ID of each node."""
         return [block_at(&self.nodes, index).first for index in range(self.nodes.count)]
 
-    def listpacks(self):
+    @property
+    def node_count(self):
+        return self.nodes.count
+
+    def listpacks(self, uint32_t start=0, uint32_t stop=0xFFFFFFFF):
         """The first ID of each node, and the node as in Redis."""
         cdef Buffer text
         cdef IdBlock *block
@@ -437,7 +441,7 @@ cdef class StreamValue(Collection):
         cdef list found = []
         memset(&text, 0, sizeof(text))
         try:
-            for index in range(self.nodes.count):
+            for index in range(start, min(stop, <uint32_t>self.nodes.count)):
                 block = block_at(&self.nodes, index)
                 text.size = 0
                 add(&text, b"\0\0\0\0\0\0", LISTPACK_HEADER)

@@ -249,9 +249,14 @@ class StreamValue:
         """The first ID of each node."""
         return self._firsts
 
-    def listpacks(self) -> list[tuple[StreamId, bytes]]:
+    @property
+    def node_count(self) -> int:
+        """The number of nodes."""
+        return len(self._nodes)
+
+    def listpacks(self, start: int = 0, stop: int = 1 << 32) -> list[tuple[StreamId, bytes]]:
         """The first ID of each node, and the node as in Redis."""
-        return [(node.first_id, node.listpack()) for node in self._nodes]
+        return [(node.first_id, node.listpack()) for node in islice(self._nodes, start, stop)]
 
     def add_listpack(self, first_id: StreamId, listpack: bytes) -> bool:
         """Add a node from a snapshot; False if it is damaged."""

@@ -371,17 +371,18 @@ cdef int reply_members(Call call, ZSetValue zset, int64_t start, int64_t stop, b
 # --- snapshots ------------------------------------------------------------------------------------
 
 
-def save_scores(ZSetValue value not None, size_t longest, encode):
+def save_scores(ZSetValue value not None, size_t longest, encode, uint32_t start,
+                size_t most_bytes):
     cdef Buffer buffer
     cdef MemberPlace spot
     cdef Word text
     cdef double score
-    cdef int64_t left = value.size
+    cdef int64_t left = max(0, value.size - start)
     memset(&buffer, 0, sizeof(buffer))
     try:
         if left:
             spot = value._spot_at(left - 1)
-        while left:
+        while left and buffer.size < most_bytes:
             text, score = value._text(&spot), value._score(&spot)
             if text.size > longest:
                 encoded = <bytes>encode(object_of(&text))
@@ -391,7 +392,7 @@ def save_scores(ZSetValue value not None, size_t longest, encode):
             add(&buffer, <char *>&score, sizeof(score))
             value._step(&spot, -1)
             left -= 1
-        return PyBytes_FromStringAndSize(buffer.at, buffer.size)
+        return PyBytes_FromStringAndSize(buffer.at, buffer.size), value.size - left if left else 0
     finally:
         free(buffer.at)
 

@@ -244,13 +244,12 @@ def reply_members(
 # --- snapshots -----------------------------------------------------------------------------------
 
 
-def save_scores(value: ZSetValue, longest: int, encode: Callable[[bytes], bytes]) -> bytes:
-    """All members for a snapshot, each followed by its score, the highest score first.
-
-    `encode` encodes at least the texts above `longest` bytes.
-    """
+def save_scores(
+    value: ZSetValue, longest: int, encode: Callable[[bytes], bytes], start: int, most_bytes: int
+) -> tuple[bytes, int]:
+    """Like `join_members`; each member is followed by its score, and the highest comes first."""
     pairs = value.pairs(0, len(value), True)
-    return b"".join([part for text, score in pairs for part in (encode(text), pack("<d", score))])
+    return b"".join([encode(text) + pack("<d", score) for text, score in pairs]), 0
 
 
 def load_scores(value: ZSetValue, data: bytes, start: int, end: int, count: int) -> int:

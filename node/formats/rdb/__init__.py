@@ -13,7 +13,7 @@ from .reader import SnapshotReader
 from .sink import KeyspaceSink
 from .soundness import SoundnessCheck
 from .values_write import Dialect
-from .writer import SnapshotFacts, write_snapshot
+from .writer import RdbLayout, SnapshotFacts, write_snapshot
 
 __all__ = [
     "CorruptSnapshotError",
@@ -22,6 +22,7 @@ __all__ = [
     "DuplicateKeyError",
     "KeyspaceSink",
     "PayloadSealError",
+    "RdbLayout",
     "ReadOptions",
     "SnapshotFacts",
     "SnapshotReader",

@@ -4,12 +4,12 @@ Here they belong to an extension, so this translates between Redis' format and t
 type: the cursor, followed by the index and the text of each element.
 """
 
+from collections.abc import Iterator
 from typing import Any, Final, TypeGuard
 
 from ...data.limits import CollectionLimits
 from ...data.module_types import Value
 from ...values.numbers import format_double_shortest
-from . import opcodes
 from .errors import DamagedError
 from .lengths import Cursor, encode_length, encode_string
 from .modules import load_parts
@@ -19,6 +19,7 @@ ARRAY_TYPE: Final = "red-array"
 #: How Redis keeps an element. It chooses anew when it loads a text.
 _TEXT, _INTEGER, _DOUBLE, _SHORT_TEXT = range(4)
 _CURSOR_MAX: Final = (1 << 64) - 1
+_COUNTED_AT_ONCE: Final = 256
 
 
 def is_array(value: object) -> TypeGuard[Value]:
@@ -51,12 +52,17 @@ def _read_element(cursor: Cursor) -> bytes:
     return text + b".0" if text.lstrip(b"-").isdigit() else text
 
 
-def encode_array(value: Value, compress: bool) -> tuple[int, bytes]:
-    """The same for writing: the number of the type, and what follows it."""
-    parts: list[Any] = [*value.save()]
-    body = [encode_length(len(parts) // 2), encode_length(parts[0] > 0)]
-    if parts[0]:
-        body.append(encode_length(parts[0] - 1))
-    for index, text in zip(parts[1::2], parts[2::2], strict=True):
-        body += encode_length(index), encode_length(_TEXT), encode_string(text, compress)
-    return opcodes.ARRAY, b"".join(body)
+def array_pieces(value: Value, compress: bool) -> Iterator[bytes]:
+    """The same for writing."""
+    # The number of elements comes first, so they are read twice rather than kept.
+    count = 0
+    for count, _ in enumerate(value.save()):
+        if not count % _COUNTED_AT_ONCE:
+            yield b""
+    parts: Iterator[Any] = iter(value.save())
+    cursor = next(parts)
+    yield encode_length(count // 2) + encode_length(cursor > 0)
+    if cursor:
+        yield encode_length(cursor - 1)
+    for index, text in zip(parts, parts, strict=True):
+        yield encode_length(index) + encode_length(_TEXT) + encode_string(text, compress)

@@ -4,15 +4,16 @@
 so. If the data ends early, it raises `IncompleteError`, because more may follow.
 """
 
-from functools import partial
+from collections.abc import Iterator
+from functools import cache, partial
 from struct import Struct
 from typing import Final
 
-from ... import core
-from ...core import HashValue, SetValue, decode_texts
+from ...core import decode_texts
+from ...core.store.saving import Texts
 from ...values.numbers import parse_integer
 from .errors import DamagedError, IncompleteError
-from .lzf import SHORTEST, decompress_untrusted, maybe_compress
+from .lzf import SHORTEST, compress_part, decompress_untrusted, maybe_compress
 from .opcodes import COMPRESSED, INTEGER_8, INTEGER_16, INTEGER_32, LENGTH_32, LENGTH_64
 
 _BIG_32: Final = Struct(">I")
@@ -30,6 +31,10 @@ LONGEST_STRING: Final = 1 << 32
 #: Longer texts are never stored as integers.
 _LONGEST_INTEGER: Final = 11
 _NINE: Final = 0x39
+#: Values are encoded in pieces of about this size, which takes a tenth of a millisecond.
+PIECE_BYTES: Final = 16 * 1024
+#: Longer strings are encoded in parts of this size.
+_WHOLE_BYTES: Final = 128 * 1024
 
 
 class Cursor:
@@ -167,15 +172,30 @@ def encode_string(text: bytes | bytearray, compress: bool) -> bytes:
     return encode_length(size) + text
 
 
-def longest_plain(compress: bool) -> int:
-    """The length up to which `encode_string` never compresses."""
-    return SHORTEST - 1 if compress else LONGEST_STRING
+def string_pieces(text: bytes | bytearray, compress: bool) -> Iterator[bytes]:
+    """`encode_string` in pieces, each of which takes little time; some are empty."""
+    size = len(text)
+    if size <= _WHOLE_BYTES:
+        yield encode_string(text, compress)
+        return
+    starts = range(0, size, _WHOLE_BYTES)
+    # The length comes first, so the text is compressed twice rather than kept.
+    packed_size = 0
+    for start in starts if compress else ():
+        packed_size += len(compress_part(bytes(text[start : start + _WHOLE_BYTES])))
+        yield b""
+    is_packed = 0 < packed_size < size
+    yield b"\xc3" + encode_length(packed_size) if is_packed else b""
+    yield encode_length(size)
+    for start in starts:
+        part = bytes(text[start : start + _WHOLE_BYTES])
+        yield compress_part(part) if is_packed else part
 
 
-def join_members(value: HashValue | SetValue, compress: bool) -> bytes:
-    """Encode all texts in a hash or set."""
-    longest = SHORTEST - 1 if compress else LONGEST_STRING
-    return core.join_members(value, longest, partial(encode_string, compress=compress))
+@cache
+def texts_for(compress: bool) -> Texts:
+    """How the core encodes texts."""
+    return SHORTEST - 1 if compress else LONGEST_STRING, partial(encode_string, compress=compress)
 
 
 def encode_small_integer(number: int) -> bytes:

@@ -33,3 +33,10 @@ def maybe_compress(text: bytes) -> bytes | None:
         return None
     shorter: bytes | None = lzf.compress(text, len(text) - _GAIN - 1)
     return shorter
+
+
+def compress_part(text: bytes) -> bytes:
+    """Compress a part of a text, even if it gets longer. The results can be joined."""
+    # At worst, each run of 32 bytes gets one more.
+    packed: bytes = lzf.compress(text, len(text) + len(text) // 16 + 64)
+    return packed

@@ -4,6 +4,7 @@ They consist of parts, each marked with its type, so that readers without the ex
 them. The bytes are untrusted: whatever the extension raises counts as damage.
 """
 
+from collections.abc import Iterator
 from struct import Struct
 from typing import Any, Final
 
@@ -11,7 +12,7 @@ from ...data.limits import CollectionLimits
 from ...data.module_types import SavedParts, Value, maybe_type, name_and_version
 from . import opcodes
 from .errors import DamagedError, RefusedValueError
-from .lengths import Cursor, encode_length, encode_string
+from .lengths import Cursor, encode_length, string_pieces
 
 _FLOAT: Final = Struct("<f")
 _DOUBLE: Final = Struct("<d")
@@ -75,17 +76,16 @@ def load_parts(name: str, version: int, all_parts: list[Any]) -> Value:
     return value
 
 
-def encode_module(value: Value, compress: bool) -> tuple[int, bytes]:
-    """The same for writing: the number of the type, and what follows it."""
-    body = [encode_length(value.module_id)]
+def module_pieces(value: Value, compress: bool) -> Iterator[bytes]:
+    """The same for writing."""
+    yield encode_length(value.module_id)
     for part in value.save():
         if isinstance(part, int):
             kind = opcodes.MODULE_SIGNED if part < 0 else opcodes.MODULE_UNSIGNED
-            body.append(encode_length(kind) + encode_length(part % _WORD))
+            yield encode_length(kind) + encode_length(part % _WORD)
         elif isinstance(part, float):
-            body.append(encode_length(opcodes.MODULE_DOUBLE) + _DOUBLE.pack(part))
+            yield encode_length(opcodes.MODULE_DOUBLE) + _DOUBLE.pack(part)
         else:
-            body.append(encode_length(opcodes.MODULE_STRING))
-            body.append(encode_string(part, compress))
-    body.append(encode_length(opcodes.MODULE_END))
-    return opcodes.MODULE_2, b"".join(body)
+            yield encode_length(opcodes.MODULE_STRING)
+            yield from string_pieces(part, compress)
+    yield encode_length(opcodes.MODULE_END)

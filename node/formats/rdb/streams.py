@@ -1,5 +1,6 @@
 """Reads and writes streams: their nodes, which are listpacks, and the consumer groups."""
 
+from collections.abc import Iterator
 from itertools import chain
 from typing import Final
 
@@ -8,11 +9,19 @@ from ...data.limits import CollectionLimits
 from ...values.producers import Producers
 from ...values.streamids import LARGEST_HALF, NOBODY, UNKNOWN, StreamId, halves, stream_id
 from .errors import DamagedError
-from .lengths import Cursor, encode_length, encode_milliseconds, encode_stream_id, encode_string
+from .lengths import (
+    Cursor,
+    encode_length,
+    encode_milliseconds,
+    encode_stream_id,
+    encode_string,
+    string_pieces,
+)
 from .opcodes import STREAM, STREAM_3, STREAM_4, STREAM_5
 
 #: The size of an ID, which is the key of a node in Redis' tree.
 _ID_BYTES: Final = 16
+_NODES_AT_ONCE: Final = 8
 
 
 def _read_id(cursor: Cursor) -> StreamId:
@@ -150,48 +159,49 @@ def _read_pending(
 # --- writing -------------------------------------------------------------------------------------
 
 
-def encode_stream(stream: StreamValue, compress: bool, *, with_producers: bool = False) -> bytes:
+def stream_pieces(
+    stream: StreamValue, compress: bool, *, with_producers: bool = False
+) -> Iterator[bytes]:
     """Encode a stream as Redis 7.0 does, or with its producers as Redis 8.6 does."""
-    nodes = stream.listpacks()
-    parts = [encode_length(len(nodes))]
-    for first_id, listpack in nodes:
-        # Written like a string of sixteen bytes.
-        parts.append(b"\x10" + encode_stream_id(first_id))
-        parts.append(encode_string(listpack, compress))
+    yield encode_length(stream.node_count)
+    for start in range(0, stream.node_count, _NODES_AT_ONCE):
+        for first_id, listpack in stream.listpacks(start, start + _NODES_AT_ONCE):
+            # Written like a string of sixteen bytes.
+            yield b"\x10" + encode_stream_id(first_id)
+            yield from string_pieces(listpack, compress)
     ids = (stream.last_id, stream.first_id, stream.max_deleted_id)
     numbers = (stream.size, *chain.from_iterable(map(halves, ids)), stream.entries_added)
-    parts += map(encode_length, (*numbers, len(stream.groups)))
+    yield from map(encode_length, (*numbers, len(stream.groups)))
     for name in sorted(stream.groups):
-        _encode_group(stream.groups[name], compress, parts, with_active_times=with_producers)
+        yield from _group_pieces(stream.groups[name], compress, with_active_times=with_producers)
     if with_producers and stream.producers is not None:
-        parts.append(_encode_producers(stream.producers, compress))
-    return b"".join(parts)
+        yield _encode_producers(stream.producers, compress)
 
 
-def _encode_group(
-    group: ConsumerGroup, compress: bool, parts: list[bytes], *, with_active_times: bool
-) -> None:
-    parts.append(encode_string(group.name, compress))
+def _group_pieces(
+    group: ConsumerGroup, compress: bool, *, with_active_times: bool
+) -> Iterator[bytes]:
+    yield encode_string(group.name, compress)
     # -1 has 64 bits without its sign.
     numbers = (*halves(group.last_id), group.entries_read & LARGEST_HALF, group.pending_count)
-    parts += map(encode_length, numbers)
+    yield from map(encode_length, numbers)
     for entry_id in group.pending_ids():
         group.find(entry_id)
-        parts.append(encode_stream_id(entry_id))
-        parts.append(encode_milliseconds(group.delivered_at_ms))
-        parts.append(encode_length(group.delivery_count))
+        # One piece, because other readers of the group move its cursor.
+        delivery = encode_milliseconds(group.delivered_at_ms) + encode_length(group.delivery_count)
+        yield encode_stream_id(entry_id) + delivery
     consumers = [group.consumers[name] for name in sorted(group.consumers)]
     given_back = group.given_back_ids()
     if given_back and NOBODY not in group.consumers:
         consumers.append(Consumer(NOBODY, 0))
-    parts.append(encode_length(len(consumers)))
+    yield encode_length(len(consumers))
     for consumer in consumers:
         ids = group.pending_ids(consumer)
         if consumer.name == NOBODY:
             ids += given_back
-        parts.append(encode_string(consumer.name, compress))
-        parts.append(encode_milliseconds(consumer.seen_time_ms))
+        yield encode_string(consumer.name, compress)
+        yield encode_milliseconds(consumer.seen_time_ms)
         if with_active_times:
-            parts.append(encode_milliseconds(consumer.active_time_ms))
-        parts.append(encode_length(len(ids)))
-        parts += map(encode_stream_id, ids)
+            yield encode_milliseconds(consumer.active_time_ms)
+        yield encode_length(len(ids))
+        yield from map(encode_stream_id, ids)

@@ -6,27 +6,48 @@ Redis 7.4 or Valkey 9, which have different formats for them. Arrays need Redis 
 dialect, which lacks them, they are values of a module.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Iterator, Sized
 from enum import Enum
-from functools import partial
+from itertools import chain
 from typing import Any, Final
 
-from ...core import HashValue, ListValue, SetValue, StreamValue, ZSetValue, list_nodes, save_scores
+from ...core import (
+    HashValue,
+    ListValue,
+    SetValue,
+    StreamValue,
+    ZSetValue,
+    join_members,
+    list_nodes,
+    save_scores,
+    some_fields,
+)
 from ...values.listpack import encode_element, encode_integer, join_listpack
 from ...values.numbers import format_double_stored
 from . import opcodes
-from .arrays import encode_array, is_array
-from .lengths import encode_length, encode_milliseconds, encode_string, join_members, longest_plain
+from .arrays import array_pieces, is_array
+from .lengths import (
+    PIECE_BYTES,
+    encode_length,
+    encode_milliseconds,
+    encode_string,
+    string_pieces,
+    texts_for,
+)
 from .listpack import encode_all, split_listpacks
-from .modules import encode_module
-from .streams import encode_stream
+from .modules import module_pieces
+from .streams import stream_pieces
 from .ziplist import encode_intset
 
 #: The maximum size of a list node, as with list-max-listpack-size -2.
 _NODE_BYTES: Final = 8192
+_NODES_AT_ONCE: Final = 4
 _PLAIN_NODE: Final = b"\x01"
 _PACKED_NODE: Final = b"\x02"
 _NO_LIFETIME: Final = encode_integer(0)
+
+#: The number of a type, and the pieces of what follows it.
+Body = tuple[int, Iterable[bytes]]
 
 
 class Dialect(Enum):
@@ -63,57 +84,95 @@ def needed_version(value: object, dialect: Dialect) -> int:
 
 def encode_body(value: object, compress: bool, dialect: Dialect) -> tuple[int, bytes]:
     """The number of the value's type, and what follows it."""
+    type_number, pieces = body_pieces(value, compress, dialect)
+    return type_number, b"".join(pieces)
+
+
+def body_pieces(value: object, compress: bool, dialect: Dialect) -> Body:
+    """The same in pieces, which are encoded on demand. The value must not change meanwhile."""
     if dialect is Dialect.VALKEY and type(value) is HashValue and value.has_expiry:
-        return _valkey_hash(value, compress)
+        return opcodes.VALKEY_HASH_EXPIRING, _fields(value, compress, None)
     if _has_producers(value, dialect):
         assert isinstance(value, StreamValue)
-        return opcodes.STREAM_4, encode_stream(value, compress, with_producers=True)
+        return opcodes.STREAM_4, stream_pieces(value, compress, with_producers=True)
     if is_array(value) and dialect is Dialect.REDIS:
-        return encode_array(value, compress)
-    return _WRITERS.get(type(value), encode_module)(value, compress)
+        return opcodes.ARRAY, array_pieces(value, compress)
+    return _WRITERS.get(type(value), _module)(value, compress)
 
 
-def _string(value: bytes | bytearray, compress: bool) -> tuple[int, bytes]:
-    return opcodes.STRING, encode_string(value, compress)
+def _module(value: Any, compress: bool) -> Body:
+    return opcodes.MODULE_2, module_pieces(value, compress)
 
 
-def _list(value: ListValue, compress: bool) -> tuple[int, bytes]:
-    nodes = list_nodes(value, _NODE_BYTES)
-    if nodes is None:
-        nodes = list(split_listpacks(value, _NODE_BYTES))
-    parts = [encode_length(len(nodes))]
-    for is_plain, text in nodes:
-        parts.append(_PLAIN_NODE if is_plain else _PACKED_NODE)
-        parts.append(encode_string(text, compress))
-    return opcodes.LIST_QUICKLIST_2, b"".join(parts)
+def _string(value: bytes | bytearray, compress: bool) -> Body:
+    return opcodes.STRING, string_pieces(value, compress)
 
 
-def _set(value: SetValue, compress: bool) -> tuple[int, bytes]:
+def _list(value: ListValue, compress: bool) -> Body:
+    return opcodes.LIST_QUICKLIST_2, _list_pieces(value, compress)
+
+
+def _list_pieces(value: ListValue, compress: bool) -> Iterator[bytes]:
+    # The number of nodes comes first, so those of a long list are built twice rather than kept.
+    count = 0
+    for nodes in _nodes(value):
+        if count:
+            yield b""
+        count += len(nodes)
+    yield encode_length(count)
+    for some in [nodes] if count == len(nodes) else _nodes(value):
+        for is_plain, text in some:
+            yield _PLAIN_NODE if is_plain else _PACKED_NODE
+            yield from string_pieces(text, compress)
+
+
+def _nodes(value: ListValue) -> Iterator[list[tuple[bool, bytes]]]:
+    start = 0
+    while found := list_nodes(value, _NODE_BYTES, start, _NODES_AT_ONCE):
+        nodes, start = found
+        yield nodes
+        if not start:
+            return
+    yield list(split_listpacks(value, _NODE_BYTES))
+
+
+def _members(
+    join: Callable[..., tuple[bytes, int]], value: Sized, compress: bool
+) -> Iterator[bytes]:
+    yield encode_length(len(value))
+    start = 0
+    while True:
+        piece, start = join(value, *texts_for(compress), start, PIECE_BYTES)
+        yield piece
+        if not start:
+            return
+
+
+def _set(value: SetValue, compress: bool) -> Body:
     if value.encoding == b"intset":
-        return opcodes.SET_INTSET, encode_string(encode_intset(sorted(map(int, value))), compress)
-    return opcodes.SET, encode_length(len(value)) + join_members(value, compress)
+        return opcodes.SET_INTSET, [encode_string(encode_intset(sorted(map(int, value))), compress)]
+    return opcodes.SET, _members(join_members, value, compress)
 
 
-def _zset(value: ZSetValue, compress: bool) -> tuple[int, bytes]:
+def _zset(value: ZSetValue, compress: bool) -> Body:
     if value.is_compact:
         pairs = value.pairs(0, len(value))
         texts = [text for member, score in pairs for text in (member, format_double_stored(score))]
-        return opcodes.ZSET_LISTPACK, encode_string(join_listpack(encode_all(texts)), compress)
+        return opcodes.ZSET_LISTPACK, [encode_string(join_listpack(encode_all(texts)), compress)]
     # Highest score first, which Redis loads fastest.
-    members = save_scores(value, longest_plain(compress), partial(encode_string, compress=compress))
-    return opcodes.ZSET_2, encode_length(len(value)) + members
+    return opcodes.ZSET_2, _members(save_scores, value, compress)
 
 
-def _hash(value: HashValue, compress: bool) -> tuple[int, bytes]:
+def _hash(value: HashValue, compress: bool) -> Body:
     if value.has_expiry:
         return _expiring_hash(value, compress)
     if value.is_compact:
         body = join_listpack(encode_all(value.texts()))
-        return opcodes.HASH_LISTPACK, encode_string(body, compress)
-    return opcodes.HASH, encode_length(len(value)) + join_members(value, compress)
+        return opcodes.HASH_LISTPACK, [encode_string(body, compress)]
+    return opcodes.HASH, _members(join_members, value, compress)
 
 
-def _expiring_hash(value: HashValue, compress: bool) -> tuple[int, bytes]:
+def _expiring_hash(value: HashValue, compress: bool) -> Body:
     first_ms = value.maybe_next_expiry_ms() or 0
     head = encode_milliseconds(first_ms)
     if value.is_compact:
@@ -129,31 +188,32 @@ def _expiring_hash(value: HashValue, compress: bool) -> tuple[int, bytes]:
             elements.append(encode_element(text))
             elements.append(_NO_LIFETIME if at_ms == endless else encode_integer(at_ms))
         body = encode_string(join_listpack(elements), compress)
-        return opcodes.HASH_LISTPACK_EXPIRING, head + body
-    parts = [head, encode_length(len(value))]
-    for field, text in value.items():
-        at = value.maybe_expiry_ms(field)
-        parts.append(encode_length(0 if at is None else at - first_ms + 1))
-        parts.append(encode_string(field, compress))
-        parts.append(encode_string(text, compress))
-    return opcodes.HASH_EXPIRING, b"".join(parts)
+        return opcodes.HASH_LISTPACK_EXPIRING, [head, body]
+    return opcodes.HASH_EXPIRING, chain([head], _fields(value, compress, first_ms))
 
 
-def _valkey_hash(value: HashValue, compress: bool) -> tuple[int, bytes]:
-    parts = [encode_length(len(value))]
-    for field, text in value.items():
-        at_ms = value.maybe_expiry_ms(field)
-        parts.append(encode_string(field, compress))
-        parts.append(encode_string(text, compress))
-        parts.append(encode_milliseconds(opcodes.VALKEY_NO_LIFETIME if at_ms is None else at_ms))
-    return opcodes.VALKEY_HASH_EXPIRING, b"".join(parts)
+def _fields(value: HashValue, compress: bool, first_ms: int | None) -> Iterator[bytes]:
+    """Fields with expiry times: for Redis relative to the first one, else for Valkey."""
+    yield encode_length(len(value))
+    start = 0
+    while True:
+        fields, start = some_fields(value, start)
+        for field, text, at_ms in fields:
+            pair = encode_string(field, compress) + encode_string(text, compress)
+            if first_ms is not None:
+                yield encode_length(0 if at_ms is None else at_ms - first_ms + 1) + pair
+            else:
+                end_ms = opcodes.VALKEY_NO_LIFETIME if at_ms is None else at_ms
+                yield pair + encode_milliseconds(end_ms)
+        if not start:
+            return
 
 
-def _stream(value: StreamValue, compress: bool) -> tuple[int, bytes]:
-    return opcodes.STREAM_2, encode_stream(value, compress)
+def _stream(value: StreamValue, compress: bool) -> Body:
+    return opcodes.STREAM_2, stream_pieces(value, compress)
 
 
-_WRITERS: Final[dict[type, Callable[[Any, bool], tuple[int, bytes]]]] = {
+_WRITERS: Final[dict[type, Callable[[Any, bool], Body]]] = {
     bytes: _string,
     bytearray: _string,
     ListValue: _list,

@@ -21,6 +21,7 @@ from ...persistence.aof_positions import Position
 from ...persistence.aof_postponement import Postponement
 from ...persistence.status import AofState
 from ..system.disk import Disk, FatalDiskError, size_of, unsynced
+from .aof_increment import NewIncrement
 from .snapshots import snapshot_pieces, write_file
 
 _SYNC_EVERY_S: Final = 1.0
@@ -43,9 +44,8 @@ class AofFiles:
         self.descriptor: int | None = None
         #: Old increments that must be synced before they are closed.
         self.retired: list[int] = []
-        #: Closes the descriptor of a deleted file. PERFORMANCE: this frees its blocks and takes
-        #: long (8 ms for 22 MB), so the runtime does it in another thread.
-        self.close_removed: Callable[[int], None] = os.close
+        #: Set until the manifest that names the current increment is known to be on disk.
+        self.unsynced_directory: str | None = None
         self._waiting = b""
         self._increment_bytes = 0
         self._is_synced = True
@@ -63,7 +63,7 @@ class AofFiles:
         #: nothing is written meanwhile, so that one fsync serves many writes.
         self.holds_replies = False
         self.is_syncing = False
-        machine.config.on_change("aof-disable-auto-gc", self.remove_history)
+        machine.config.on_change("aof-disable-auto-gc", self._on_auto_gc)
 
     # --- places ---------------------------------------------------------------------------------
 
@@ -200,30 +200,33 @@ class AofFiles:
         files = self.manifest.files()
         self._state.aof_bytes = sum(size_of(self.path(each.name)) for each in files)
 
-    def begin_increment(self) -> None:
-        """At the start of a rewrite: write further commands to a new file. Raises OSError."""
-        config = self._machine.config
-        log = self._machine.log
-        self.disk.make_directory(config.appenddirname)
+    def plan_increment(self) -> NewIncrement | None:
+        """At the start of a rewrite: the file for further commands. Raises OSError.
+
+        None if there is nothing to prepare, because no manifest names the file yet.
+        """
+        directory, log = self._machine.config.appenddirname, self._machine.log
+        self.disk.make_directory(directory)
         if self._state.aof_state is AofState.OFF:
-            return
+            return None
         if self._state.aof_state is AofState.WAITS_FOR_REWRITE:
             path = self.temporary_increment
             log.notice(f"Creating AOF incr file {os.path.basename(path)} on background rewrite")
             self._use(self.disk.open(path, _APPEND | os.O_TRUNC))
-            return
-        if self.descriptor is not None:
-            # Otherwise, a power failure could lose the end of this file, but not the start of the
-            # next.
-            self.disk.sync(self.descriptor)
-        manifest = self.manifest.copy()
-        name = manifest.begin_increment()
-        log.notice(f"Creating AOF incr file {name} on background rewrite")
-        descriptor = self.disk.open(self.path(name), _APPEND | os.O_TRUNC)
-        self._save_manifest_with(manifest, descriptor)
+            return None
+        assert self.descriptor is not None
+        increment = NewIncrement(self.disk, directory, self.manifest, self.descriptor)
+        log.notice(f"Creating AOF incr file {increment.name} on background rewrite")
+        return increment
+
+    def use_increment(self, increment: NewIncrement) -> None:
+        """Write further commands to a file that has been prepared. Raises OSError."""
+        descriptor = increment.install()
+        self.manifest = increment.manifest
+        self.unsynced_directory = self._machine.config.appenddirname
         self._use(descriptor)
 
-    def begin_with(self, snapshot: str) -> str:
+    def begin_with(self, snapshot: str, close: Callable[[int], None]) -> str:
         """Start a new AOF, with a synced snapshot of the current data as its base.
 
         Returns the path of the snapshot. Raises OSError; then the old AOF stays in use.
@@ -247,17 +250,21 @@ class AofFiles:
         self._state.aof_base_bytes = self._state.aof_bytes
         self._state.aof_state = AofState.ON
         self.note_synced((self.buffer.position, self._machine.replication.offset))
-        self.remove_history()
+        self.remove_history(close)
         return base
 
-    def take_new_base(self, temporary: str, is_snapshot: bool) -> None:
-        """At the end of a rewrite: use its file as the base. On OSError, the old AOF stays."""
+    def install_base(self, temporary: str, *, is_snapshot: bool) -> None:
+        """At the end of a rewrite: use its file as the base. On OSError, the old AOF stays.
+
+        This runs in a thread, while the current increment is written: both manifests name it.
+        """
         state, disk, log = self._state, self.disk, self._machine.log
         manifest = self.manifest.copy()
         name = manifest.begin_base(is_snapshot)
         path = self.path(name)
         disk.rename(temporary, path)
-        log.notice(f"Successfully renamed the temporary AOF base file {temporary} into {name}")
+        shown = os.path.basename(temporary)
+        log.notice(f"Successfully renamed the temporary AOF base file {shown} into {name}")
         is_waiting = state.aof_state is AofState.WAITS_FOR_REWRITE
         manifest.retire_increments(0 if self.descriptor is None or is_waiting else 1)
         increment = ""
@@ -275,15 +282,24 @@ class AofFiles:
             if increment:
                 disk.discard(self.path(increment))
             raise
-        if is_waiting:
+        self.remove_history()
+
+    def on_base_installed(self) -> None:
+        """Back in the main thread."""
+        state = self._state
+        if state.aof_state is AofState.WAITS_FOR_REWRITE:
             state.aof_state = AofState.ON
             # Data that was synced until now counts only after another sync, under its final name.
             self._is_synced = False
         self._measure()
         state.aof_base_bytes = state.aof_bytes
-        self.remove_history()
 
-    def remove_history(self) -> None:
+    def _on_auto_gc(self) -> None:
+        # A rewrite removes them at its end, and owns the manifest until then.
+        if not self._state.is_rewriting:
+            self.remove_history()
+
+    def remove_history(self, close: Callable[[int], None] = os.close) -> None:
         """Delete obsolete files; if that fails, they stay in the manifest for another attempt."""
         manifest, log = self.manifest, self._machine.log
         if not manifest.history or self._machine.config.aof_disable_auto_gc:
@@ -295,7 +311,7 @@ class AofFiles:
         try:
             for old in manifest.history:
                 if os.path.exists(self.path(old.name)):
-                    self.disk.remove(self.path(old.name), self.close_removed)
+                    self.disk.remove(self.path(old.name), close)
             self.save_manifest(cleaned, has_new_files=False)
         except OSError as failure:
             log.warning(f"Cannot remove old AOF files: {failure.strerror}")
@@ -411,7 +427,7 @@ class AofFiles:
         if policy == "everysec" and is_early:
             return
         is_exempt = self._machine.config.no_appendfsync_on_rewrite and self.buffer.stream is None
-        if is_exempt and self._state.child is not None:
+        if is_exempt and self._state.run is not None:
             return
         if policy == "always" and not in_thread:
             started_ns = self._machine.timer()
@@ -427,13 +443,20 @@ class AofFiles:
     def sync_now(self, descriptor: int) -> None:
         """Call fsync in the main thread. Raises FatalDiskError."""
         try:
-            self.disk.sync(descriptor)
+            self.sync_with_name(descriptor)
         except OSError as failure:
             raise unsynced(failure.strerror) from None
         self._is_synced = True
         self._last_sync_s = monotonic()
         self.synced_position = self.written_position
         self.note_synced(self.written_mark)
+
+    def sync_with_name(self, descriptor: int) -> None:
+        """Sync a file, and the manifest that names it. Raises OSError."""
+        self.disk.sync(descriptor)
+        if self.unsynced_directory is not None:
+            self.disk.sync_directory(self.unsynced_directory)
+            self.unsynced_directory = None
 
     def note_synced(self, mark: tuple[int, int]) -> None:
         """Record what would survive a crash; nothing would during the first rewrite."""

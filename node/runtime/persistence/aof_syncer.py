@@ -23,12 +23,14 @@ from .aof_files import AofFiles
 _NOTE_EVERY_S: Final = 1.0
 
 
-def _sync(disk: Disk, descriptors: list[int]) -> tuple[str | None, int]:
+def _sync(disk: Disk, descriptors: list[int], directory: str | None) -> tuple[str | None, int]:
     """Sync files and close their descriptors; returns the error, if any, and the nanoseconds."""
     started_ns = perf_counter_ns()
     try:
         for descriptor in descriptors:
             disk.sync(descriptor)
+        if directory is not None:
+            disk.sync_directory(directory)
         return None, perf_counter_ns() - started_ns
     except OSError as failure:
         return failure.strerror or str(failure), perf_counter_ns() - started_ns
@@ -147,7 +149,9 @@ class AofSyncer:
         descriptors, files.retired = files.retired, []
         if files.descriptor is not None:
             descriptors.append(os.dup(files.descriptor))
-        self._thread.begin(partial(_sync, files.disk, descriptors), self._on_synced)
+        self._thread.begin(
+            partial(_sync, files.disk, descriptors, files.unsynced_directory), self._on_synced
+        )
 
     def _on_synced(self, result: tuple[str | None, int], bug: BaseException | None) -> None:
         if bug is not None:
@@ -160,7 +164,7 @@ class AofSyncer:
         except FatalDiskError as failure:
             self._exit_now(failure)
         if error is None and self._file_number == files.buffer.file_count:
-            files.synced_position = self._position
+            files.synced_position, files.unsynced_directory = self._position, None
         if files.holds_replies:
             latency = self._machine.parts[Records].latency
             latency.note("aof-fsync-always", elapsed_ns // 1_000_000)

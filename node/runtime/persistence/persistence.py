@@ -1,32 +1,38 @@
 """Saves and loads the data of a server: snapshots, the append-only file, and the final save.
 
 The decisions (when and whether to save, what INFO reports) are made in `node/persistence/`; this
-module manages processes, files and time. Only one child process writes at a time.
+module manages files and threads. Only one snapshot or rewrite runs at a time.
 """
 
 import contextlib
 import os
 from collections.abc import Callable
 from functools import partial
+from time import sleep
 from typing import Final
-
-import trio
 
 from ...formats.manifest import ManifestError
 from ...machine import Machine
 from ...persistence.aof_positions import ShardStream
-from ...persistence.status import AofState, ChildKind
+from ...persistence.status import AofState, RunKind
 from ..system.disk import Disk
 from ..system.log import RedisLog
 from .aof_files import AofFiles
+from .aof_increment import NewIncrement
 from .aof_syncer import AofSyncer, ReplySender
-from .child import EXIT_ORDERED, Child, ChildProgress, ChildResult, PipeWriter
-from .child_manager import ChildManager
+from .background import BackgroundSaver, StoppedError, reason_of
 from .data_loader import DataLoader
 from .file_loader import load_aof, load_snapshot
-from .snapshots import save_snapshot, temporary_base_path, temporary_snapshot_path, write_base
+from .snapshots import (
+    base_layout,
+    install_snapshot,
+    rdb_layout,
+    save_snapshot,
+    temporary_base_path,
+    temporary_snapshot_path,
+)
 
-_MIB: Final = 1024 * 1024
+_RETRY_S: Final = 0.01
 
 
 class ServerPersistence:
@@ -40,10 +46,13 @@ class ServerPersistence:
         self._plane = plane
         self._log = log
         self.disk = disk or Disk()
+        self.saver = BackgroundSaver(machine, plane, self.disk)
         self.files = AofFiles(machine, self.disk)
-        self.files.close_removed = self._close_in_background
+        #: Until then, the AOF is not opened when it is switched on.
+        self._is_started = False
+        #: The offsets of the AOF and of the stream at the moment of the last rewrite.
+        self._rewritten_mark = (0, 0)
         self._loader = DataLoader(machine, self.files, log)
-        self.child = ChildManager(machine, log)
         self._syncer = AofSyncer(machine, plane, self.files)
         self._state.connect(self)
         machine.ticks.append(self._on_tick)
@@ -53,18 +62,12 @@ class ServerPersistence:
 
     # --- start ----------------------------------------------------------------------------------
 
-    async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """Wait for child processes until cancelled."""
-        async with trio.open_nursery() as nursery:
-            self.child.nursery = nursery
-            task_status.started()
-            await trio.sleep_forever()
-
     async def load_at_start(self, on_long: Callable[[], None]) -> bool:
         """Load the data, then continue the AOF; False if the server must exit.
 
         `on_long` is called when loading takes long or has finished, so that other tasks can run.
         """
+        self._is_started = True
         if not await self._loader.load_at_start(on_long):
             return False
         if self.files.descriptor is not None:
@@ -72,7 +75,6 @@ class ServerPersistence:
         return True
 
     def _on_tick(self) -> None:
-        self.child.listen()
         if self.files.descriptor is not None:
             self._flush_aof(False)
             self._syncer.note_position()
@@ -81,7 +83,7 @@ class ServerPersistence:
 
     def save_now(self) -> bool:
         """SAVE: write a snapshot while all clients wait."""
-        if self._state.child is not None:
+        if self._state.run is not None:
             return False
         return self._save_in_foreground()
 
@@ -98,123 +100,110 @@ class ServerPersistence:
         return True
 
     def start_background_save(self) -> bool:
-        """BGSAVE: write a snapshot in a child process; False if it could not be started."""
-        if self._state.child is not None:
+        """BGSAVE; False if something else is running."""
+        if self._state.run is not None:
             return False
         self._state.snapshots.count += 1
-        started = self.child.start(ChildKind.SNAPSHOT, self._save_in_child, self._on_saved)
-        if started is None:
-            self._state.on_save_failed()
-            return False
-        self._log.notice(f"Background saving started by pid {started.pid}")
+        self.save_in_background()
         return True
 
-    def _save_in_child(self, pipe: PipeWriter) -> int:
-        progress = ChildProgress(pipe)
-        try:
-            save_snapshot(self._machine, self.disk, self._machine.config.dbfilename, progress)
-        except OSError as failure:
-            self._log.warning(f"Write error saving DB on disk: {failure.strerror}")
-            return 1
-        self._log.notice("DB saved on disk")
-        self._report(progress, "RDB")
-        return 0
-
-    def _report(self, progress: ChildProgress, what: str) -> None:
-        progress.tell()
-        copied = progress.copied_bytes
-        self._log.notice(
-            f"Fork CoW for {what}: current {copied // _MIB} MB, peak "
-            f"{copied // _MIB} MB, average {copied // _MIB} MB"
+    def save_in_background(self, on_end: Callable[[bool], object] = bool) -> None:
+        """Begin a snapshot file; `on_end` learns whether it is on disk."""
+        config = self._machine.config
+        self.saver.begin(RunKind.SNAPSHOT, partial(self._on_saved, on_end))
+        self._log.notice("Background saving started")
+        self.saver.write(
+            rdb_layout(self._machine),
+            temporary_snapshot_path(config.dbfilename, os.getpid()),
+            partial(install_snapshot, self.disk, os.path.abspath(config.dbfilename)),
+            syncs_in_portions=config.rdb_save_incremental_fsync,
         )
 
-    def _on_saved(self, child: Child, result: ChildResult) -> None:
-        state = self._state
-        if result.is_success:
+    def _on_saved(self, on_end: Callable[[bool], object], failure: BaseException | None) -> None:
+        if failure is None:
+            self._log.notice("DB saved on disk")
             self._log.notice("Background saving terminated with success")
-            state.on_background_saved()
-            return
-        if result.signal:
-            self._log.warning(f"Background saving terminated by signal {result.signal}")
-            self.disk.discard(temporary_snapshot_path(self._machine.config.dbfilename, child.pid))
+            self._state.on_background_saved()
+        elif isinstance(failure, StoppedError):
+            self._log.notice("Background saving stopped")
+            self._state.on_background_save_failed(was_ordered=True)
         else:
+            self._log.warning(f"Write error saving DB on disk: {reason_of(failure)}")
             self._log.warning("Background saving error")
-        state.on_background_save_failed(was_ordered=child.was_ordered_to_stop)
+            self._state.on_background_save_failed()
+        on_end(failure is None)
 
     # --- the AOF --------------------------------------------------------------------------------
 
     def start_rewrite(self) -> bool:
-        """BGREWRITEAOF: write a new base in a child process; False if it could not be started."""
-        state, files = self._state, self.files
-        if state.child is not None:
+        """BGREWRITEAOF: write a new base in the background; False if it could not be started."""
+        state = self._state
+        if state.run is not None:
             return False
         try:
-            self._flush_aof(True)
-            if state.aof_write_error is not None:
-                # The new base would contain what still waits, and a restart would execute it twice.
-                raise OSError(0, state.aof_write_error)
-            files.begin_increment()
-            self._flush_aof(True)
+            self._write_all_of_aof()
+            increment = self.files.plan_increment()
         except OSError as failure:
             self._log.warning(f"Can't rewrite append only file in background: {failure.strerror}")
             state.rewrites.fail()
             return False
-        self._syncer.begin_sync()
         state.rewrites.count += 1
-        mark = (files.buffer.position, self._machine.replication.offset)
-        is_snapshot = self._machine.config.aof_use_rdb_preamble
-        child = self.child.start(
-            ChildKind.REWRITE,
-            partial(self._rewrite_in_child, is_snapshot),
-            partial(self._on_rewritten, mark, is_snapshot),
-        )
-        if child is None:
-            state.rewrites.fail()
-            return False
-        if state.aof_state is AofState.WAITS_FOR_REWRITE:
-            self._observe(True)
-        self._log.notice(f"Background append only file rewriting started by pid {child.pid}")
+        self.saver.begin(RunKind.REWRITE, partial(self._on_rewritten, increment))
+        self._log.notice("Background append only file rewriting started")
+        if increment is None:
+            self._write_base()
+        else:
+            self.saver.prepare(increment.prepare, partial(self._change_file, increment))
         return True
 
-    def _rewrite_in_child(self, is_snapshot: bool, pipe: PipeWriter) -> int:
-        machine = self._machine
-        temporary = temporary_base_path(machine.config.appenddirname, os.getpid())
-        progress = ChildProgress(pipe)
-        try:
-            write_base(machine, self.disk, temporary, progress, is_snapshot=is_snapshot)
-        except OSError as failure:
-            self._log.warning(f"Write error writing append only file on disk: {failure.strerror}")
-            return 1
-        self._log.notice(f"Successfully created the temporary AOF base file {temporary}")
-        self._report(progress, "AOF rewrite")
-        return 0
+    def _write_all_of_aof(self) -> None:
+        self._flush_aof(True)
+        if self._state.aof_write_error is not None:
+            # The new base would contain what still waits, and a restart would execute it twice.
+            raise OSError(0, self._state.aof_write_error)
 
-    def _on_rewritten(
-        self, mark: tuple[int, int], is_snapshot: bool, child: Child, result: ChildResult
-    ) -> None:
-        state = self._state
-        temporary = temporary_base_path(self._machine.config.appenddirname, child.pid)
-        if result.is_success and not child.was_ordered_to_stop:
+    def _change_file(self, increment: NewIncrement) -> None:
+        """Continue in a new increment. The snapshot must show the data at this very moment."""
+        if self._machine.keyspace.effects.depth:
+            # A long script serves other events, and half of it has run.
+            self.saver.prepare(partial(sleep, _RETRY_S), partial(self._change_file, increment))
+            return
+        self._write_all_of_aof()
+        self.files.use_increment(increment)
+        self._write_base()
+
+    def _write_base(self) -> None:
+        machine, config, files = self._machine, self._machine.config, self.files
+        self._flush_aof(True)
+        self._syncer.begin_sync()
+        self._rewritten_mark = (files.buffer.position, machine.replication.offset)
+        is_snapshot = config.aof_use_rdb_preamble
+        self.saver.write(
+            base_layout(machine, is_snapshot=is_snapshot),
+            temporary_base_path(config.appenddirname, os.getpid()),
+            partial(files.install_base, is_snapshot=is_snapshot),
+            syncs_in_portions=config.aof_rewrite_incremental_fsync,
+        )
+        if self._state.aof_state is AofState.WAITS_FOR_REWRITE:
+            self._observe(True)
+
+    def _on_rewritten(self, increment: NewIncrement | None, failure: BaseException | None) -> None:
+        if increment is not None:
+            increment.close()
+        if failure is None:
             self._log.notice("Background AOF rewrite terminated with success")
-            try:
-                self.files.take_new_base(temporary, is_snapshot)
-            except OSError as failure:
-                self._log.warning(f"Error trying to install the rewritten AOF: {failure.strerror}")
-                self.disk.discard(temporary)
-                self._on_rewrite_failed(was_ordered=False)
-                return
+            self.files.on_base_installed()
             self._log.notice("Background AOF rewrite finished successfully")
-            state.on_rewritten()
+            self._state.on_rewritten()
             # The new base contains all data from the start of the rewrite, whatever `appendfsync`
             # says.
-            self.files.note_synced(mark)
+            self.files.note_synced(self._rewritten_mark)
             return
-        if result.signal:
-            self._log.warning(f"Background AOF rewrite terminated by signal {result.signal}")
-        elif result.exit_code != EXIT_ORDERED:
+        was_ordered = isinstance(failure, StoppedError)
+        if not was_ordered:
+            self._log.warning(f"Write error writing append only file on disk: {reason_of(failure)}")
             self._log.warning("Background AOF rewrite terminated with error")
-        self.disk.discard(temporary)
-        self._on_rewrite_failed(was_ordered=child.was_ordered_to_stop)
+        self._on_rewrite_failed(was_ordered=was_ordered)
 
     def _on_rewrite_failed(self, *, was_ordered: bool) -> None:
         state = self._state
@@ -235,9 +224,9 @@ class ServerPersistence:
         self._plane.before_sending = self._syncer.before_sending if wanted else None
         self._syncer.use(wanted)
 
-    def stop_child(self) -> None:
-        """Stop the child that is writing."""
-        self.child.stop()
+    def stop_saving(self) -> None:
+        """Stop the snapshot or rewrite that is running."""
+        self.saver.stop()
 
     def flush_aof(self) -> None:
         """Write all pending data to the AOF, even if the disk blocks."""
@@ -258,13 +247,6 @@ class ServerPersistence:
             self._observe(True)
         self._syncer.flush(force)
 
-    def _close_in_background(self, descriptor: int) -> None:
-        nursery = self.child.nursery
-        if nursery is None:
-            os.close(descriptor)
-        else:
-            nursery.start_soon(_close_in_thread, descriptor)
-
     # --- switching the AOF on and off -----------------------------------------------------------
 
     def _on_appendonly(self) -> str | None:
@@ -277,18 +259,18 @@ class ServerPersistence:
         if not wanted:
             self.stop_aof()
             return None
-        if self.child.nursery is None:
+        if not self._is_started:
             return None  # Not running yet: the AOF is opened at startup.
-        state.aof_state = AofState.WAITS_FOR_REWRITE
         if state.is_rewriting:
             self._log.warning(
                 "AOF was enabled but there is already an AOF rewriting in background. Stopping "
                 "background AOF and starting a rewrite now."
             )
-            self.child.stop()
+            self.saver.stop()
+        state.aof_state = AofState.WAITS_FOR_REWRITE
         with contextlib.suppress(ManifestError, OSError):
             self.files.load_manifest()
-        if state.child is not None:
+        if state.run is not None:
             state.rewrites.schedule()
             self._log.warning(
                 "AOF was enabled but there is already another background operation. An AOF "
@@ -317,13 +299,13 @@ class ServerPersistence:
         self._flush_aof(True)
         if self.files.descriptor is not None:
             with contextlib.suppress(OSError):
-                self.disk.sync(self.files.descriptor)
+                self.files.sync_with_name(self.files.descriptor)
+        if state.is_rewriting:
+            self._log.notice("Stopping the AOF rewrite")
+            self.saver.stop()
         state.aof_state = AofState.OFF
         state.rewrites.schedule(False)
         self._observe(False)
-        if state.is_rewriting:
-            self._log.notice("Killing running AOF rewrite child")
-            self.child.stop()
         self.files.close()
         state.aof_write_error = state.aof_sync_error = None
         state.recheck()
@@ -340,7 +322,7 @@ class ServerPersistence:
             return snapshot
         if snapshot is not None:
             try:
-                snapshot = self.files.begin_with(snapshot)
+                snapshot = self.files.begin_with(snapshot, self.saver.close_later)
             except OSError as failure:
                 self._log.warning(f"Cannot start the AOF with {snapshot}: {failure.strerror}")
             else:
@@ -351,7 +333,7 @@ class ServerPersistence:
             "The AOF starts with a rewrite. Writes are not durable until the rewrite has finished."
         )
         state.aof_state = AofState.WAITS_FOR_REWRITE
-        if state.child is not None or not self.start_rewrite():
+        if state.run is not None or not self.start_rewrite():
             state.rewrites.schedule()
         return snapshot
 
@@ -377,6 +359,8 @@ class ServerPersistence:
 
     def reload(self, flush: bool, save: bool, merge: bool) -> bool:
         """DEBUG RELOAD: save, flush and load the data, while all clients wait."""
+        if save and self._state.is_saving:
+            self.saver.stop()  # It would replace the newer file.
         if save and not self._save_in_foreground():
             return False
         return self._loader.load_again(
@@ -395,9 +379,10 @@ class ServerPersistence:
         self._flush_aof(True)
         files = self.files
         directory = self._machine.config.appenddirname
-        is_loaded = self._loader.load_again(
-            partial(load_aof, self._machine, files.manifest, directory, self.disk), True
-        )
+        with self.saver.lock:
+            is_loaded = self._loader.load_again(
+                partial(load_aof, self._machine, files.manifest, directory, self.disk), True
+            )
         if is_loaded:
             self._state.on_aof_reloaded()
         return is_loaded
@@ -411,21 +396,21 @@ class ServerPersistence:
         machine, state, log = self._machine, self._state, self._log
         wants_save = bool(machine.config.save) if save is None else save
         if state.is_saving:
-            log.warning("There is a child saving an .rdb. Killing it!")
-            self.child.stop()
+            log.warning("A snapshot is being saved in the background. Stopping it!")
+            self.saver.stop()
         if state.aof_state is AofState.WAITS_FOR_REWRITE and not force:
             log.warning("Writing initial AOF, can't exit.")
             return False
-        if state.child is not None:
-            log.warning("There is a child rewriting the AOF. Killing it!")
-            self.child.stop()
+        if state.run is not None:
+            log.warning("The AOF is being rewritten. Stopping that!")
+            self.saver.stop()
         if self.files.descriptor is not None:
             log.notice("Calling fsync() on the AOF file.")
             self._flush_aof(True)
             self._syncer.note_position(is_last=True)
             try:
                 for descriptor in (*self.files.retired, self.files.descriptor):
-                    self.disk.sync(descriptor)
+                    self.files.sync_with_name(descriptor)
             except OSError as failure:
                 log.warning(f"Fail to fsync the AOF file: {failure.strerror}.")
             else:
@@ -438,15 +423,10 @@ class ServerPersistence:
         return True
 
     def close(self) -> None:
-        """Stop the child process and close all files, when the node stops."""
-        self.child.stop()
+        """Stop saving and close all files, when the node stops."""
+        self.saver.close()
         self._syncer.close()
         if self.files.descriptor is not None:
             self._flush_aof(True)
             self._syncer.note_position(is_last=True)
         self.files.close()
-
-
-async def _close_in_thread(descriptor: int) -> None:
-    with trio.CancelScope(shield=True):
-        await trio.to_thread.run_sync(os.close, descriptor)

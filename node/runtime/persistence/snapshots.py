@@ -1,26 +1,21 @@
 """Writes snapshot files: to a temporary file, which is synced and then renamed.
 
-SAVE uses the same function in the foreground, BGSAVE in a child process, and the append-only file
-for its base.
+SAVE does so in the foreground; `background.py` uses the same parts.
 """
 
 import os
 import time
-from collections.abc import Callable, Iterable, Iterator
-from functools import partial
-from itertools import chain
-from typing import Final, Protocol
+from collections.abc import Iterable, Iterator
+from typing import Final
 
-from ...data.keyspace import Keyspace
 from ...durable.links import ShardLinks
-from ...formats.rdb import Dialect, SnapshotFacts, write_snapshot
-from ...formats.rewriting import write_commands
+from ...formats.rdb import Dialect, RdbLayout, SnapshotFacts
+from ...formats.rdb.layout import Layout, write_whole
+from ...formats.rewriting import CommandLayout
 from ...machine import Machine
 from ...observe.data_size import memory_use
 from ...persistence.aof_buffer import timestamp_line
 from ..system.disk import Disk
-from .child import ChildProgress
-from .child_priority import CHILD_WRITE_BYTES, with_pauses
 
 #: With `rdb-save-incremental-fsync`, the file is synced each time this much was written.
 _SYNC_BYTES: Final = 4 * 1024 * 1024
@@ -42,64 +37,79 @@ def snapshot_facts(machine: Machine, *, is_aof_base: bool = False) -> SnapshotFa
     )
 
 
-def snapshot_pieces(
+def rdb_layout(
     machine: Machine,
-    keyspace: Keyspace | None = None,
     *,
     is_aof_base: bool = False,
     dialect: Dialect | None = None,
-    on_keys: Callable[[int], None] | None = None,
-) -> Iterator[bytes]:
-    """The data set, or other data, as a snapshot in pieces; don't change the data meanwhile."""
+    has_functions: bool = True,
+) -> RdbLayout:
+    """The layout of an RDB file of this node, at this moment."""
     config = machine.config
-    return delayed(
-        config.rdb_key_save_delay,
-        partial(
-            write_snapshot,
-            machine.keyspace if keyspace is None else keyspace,
-            snapshot_facts(machine, is_aof_base=is_aof_base),
-            dialect=dialect or Dialect(config.rdb_dialect),
-            compress=config.rdbcompression,
-            checksum=config.rdbchecksum,
-            functions=machine.functions.sources(),
-            on_keys=on_keys,
-        ),
+    return RdbLayout(
+        snapshot_facts(machine, is_aof_base=is_aof_base),
+        dialect=dialect or Dialect(config.rdb_dialect),
+        compress=config.rdbcompression,
+        checksum=config.rdbchecksum,
+        functions=machine.functions.sources() if has_functions else (),
     )
 
 
-class _Writer(Protocol):
-    """Encodes data in pieces of about a given size."""
+def base_layout(machine: Machine, *, is_snapshot: bool) -> Layout:
+    """The same for the base of the AOF, as a snapshot or as commands."""
+    if is_snapshot:
+        return rdb_layout(machine, is_aof_base=True)
+    has_time = machine.config.aof_timestamp_enabled
+    preamble = timestamp_line(machine.clock.now_ms // 1000) if has_time else b""
+    return CommandLayout(machine.functions.sources(), preamble)
 
-    def __call__(self, *, piece_bytes: int) -> Iterator[bytes]: ...
+
+def snapshot_pieces(machine: Machine, *, is_aof_base: bool = False) -> Iterator[bytes]:
+    """The data set as an RDB file in pieces; don't change the data meanwhile."""
+    if (delay_us := machine.config.rdb_key_save_delay) > 0:
+        time.sleep(machine.keyspace.key_count() * delay_us / 1e6)
+    yield from write_whole(machine.keyspace, rdb_layout(machine, is_aof_base=is_aof_base))
 
 
-def delayed(delay_us: int, write: _Writer) -> Iterator[bytes]:
-    """Yield the same pieces; `rdb-key-save-delay` adds a pause after each key, for tests."""
-    if delay_us <= 0:
-        yield from write(piece_bytes=CHILD_WRITE_BYTES)
-        return
-    for piece in write(piece_bytes=1):
-        yield piece
-        time.sleep(delay_us / 1e6)
+class FileWriter:
+    """Writes a new file; the caller closes its descriptor. All methods raise OSError."""
+
+    def __init__(self, disk: Disk, path: str, *, syncs_in_portions: bool) -> None:
+        self._disk, self.path = disk, path
+        self._syncs_in_portions = syncs_in_portions
+        self.descriptor = disk.create(path)
+        self._unsynced_bytes = 0
+
+    def write(self, piece: bytes) -> None:
+        """Append a piece."""
+        self._disk.write_all(self.descriptor, piece)
+        self._unsynced_bytes += len(piece)
+        if self._syncs_in_portions and self._unsynced_bytes >= _SYNC_BYTES:
+            self.sync()
+
+    def sync(self) -> None:
+        """Wait until all pieces are on disk."""
+        self._disk.sync(self.descriptor)
+        self._unsynced_bytes = 0
 
 
 def write_file(disk: Disk, path: str, pieces: Iterable[bytes], *, syncs_in_portions: bool) -> None:
     """Write pieces to a new file and sync it. On OSError, the file is deleted."""
-    descriptor = disk.create(path)
+    file = FileWriter(disk, path, syncs_in_portions=syncs_in_portions)
     try:
-        unsynced = 0
         for piece in pieces:
-            disk.write_all(descriptor, piece)
-            unsynced += len(piece)
-            if syncs_in_portions and unsynced >= _SYNC_BYTES:
-                disk.sync(descriptor)
-                unsynced = 0
-        disk.sync(descriptor)
+            file.write(piece)
+        file.sync()
     except OSError:
-        os.close(descriptor)
+        os.close(file.descriptor)
         disk.discard(path)
         raise
-    disk.close(descriptor)
+    disk.close(file.descriptor)
+
+
+def temporary_spill_path(path: str, pid: int | str) -> str:
+    """The path at which a file of `spill.py` is created, in the directory of `path`."""
+    return os.path.join(os.path.dirname(path), f"temp-spill-{pid}")
 
 
 def temporary_snapshot_path(path: str, pid: int | str) -> str:
@@ -117,47 +127,19 @@ def temporary_base_path(directory: str, pid: int | str) -> str:
     return os.path.join(os.path.dirname(directory), f"temp-rewriteaof-bg-{pid}.aof")
 
 
-def save_snapshot(
-    machine: Machine, disk: Disk, path: str, progress: ChildProgress | None = None
-) -> None:
-    """Write a snapshot and replace the old one. Raises OSError.
-
-    A child process reports its progress, and yields the CPU to its parent.
-    """
+def save_snapshot(machine: Machine, disk: Disk, path: str) -> None:
+    """Write a snapshot and replace the old one. Raises OSError."""
     temporary = temporary_snapshot_path(path, os.getpid())
-    pieces = snapshot_pieces(machine, on_keys=None if progress is None else progress.count)
-    write_file(
-        disk,
-        temporary,
-        pieces if progress is None else with_pauses(progress.attend(pieces)),
-        syncs_in_portions=machine.config.rdb_save_incremental_fsync,
-    )
+    in_portions = machine.config.rdb_save_incremental_fsync
+    write_file(disk, temporary, snapshot_pieces(machine), syncs_in_portions=in_portions)
+    install_snapshot(disk, path, temporary)
+
+
+def install_snapshot(disk: Disk, path: str, temporary: str) -> None:
+    """Replace the snapshot at `path` by a file that is on disk. Raises OSError."""
     try:
         disk.rename(temporary, path)
     except OSError:
         disk.discard(temporary)
         raise
     disk.sync_directory(os.path.dirname(path))
-
-
-def write_base(
-    machine: Machine, disk: Disk, path: str, progress: ChildProgress, *, is_snapshot: bool
-) -> None:
-    """Write a new base file, as a snapshot or as commands. Raises OSError."""
-    config = machine.config
-    if is_snapshot:
-        pieces = snapshot_pieces(machine, is_aof_base=True, on_keys=progress.count)
-    else:
-        functions = machine.functions.sources()
-        pieces = delayed(
-            config.rdb_key_save_delay,
-            partial(write_commands, machine.keyspace, functions, on_keys=progress.count),
-        )
-        if config.aof_timestamp_enabled:
-            pieces = chain((timestamp_line(machine.clock.now_ms // 1000),), pieces)
-    write_file(
-        disk,
-        path,
-        with_pauses(progress.attend(pieces)),
-        syncs_in_portions=config.aof_rewrite_incremental_fsync,
-    )

@@ -11,7 +11,12 @@ from typing import Final
 
 from ...machine import Machine
 from ..system.disk import Disk, temporary_path
-from .snapshots import temporary_base_path, temporary_snapshot_path, temporary_transfer_path
+from .snapshots import (
+    temporary_base_path,
+    temporary_snapshot_path,
+    temporary_spill_path,
+    temporary_transfer_path,
+)
 
 #: The placeholder for a process ID in a pattern; no path contains it.
 _ANY: Final = "\0"
@@ -29,6 +34,7 @@ def remove_leftovers(machine: Machine, disk: Disk) -> None:
 def _patterns(machine: Machine) -> Iterator[str]:
     config, file = machine.config, machine.process.config_file
     yield temporary_snapshot_path(config.dbfilename, _ANY)
+    yield temporary_spill_path(config.dbfilename, _ANY)
     yield temporary_transfer_path(config.dbfilename, _ANY)
     yield temporary_base_path(config.appenddirname, _ANY)
     replaced = [config.cluster_config_file, config.aclfile, "" if file is None else file.path]

@@ -32,6 +32,7 @@ from ..system.log import RedisLog
 
 _PIECE_BYTES: Final = 64 * 1024
 _REST_S: Final = 0.1
+_FREEING_S: Final = 0.002
 #: Snapshots up to this size are parsed twice: the first time before the old data is deleted.
 _SMALL_BYTES: Final = 64 * 1024
 
@@ -254,6 +255,17 @@ class FullSyncReceiver:
             raise
         return self._begin_with(resync, sink, file)
 
+    async def _free_old_data(self) -> None:
+        """Otherwise, the node would need memory for the old data and the new."""
+        machine = self._machine
+        garbage, began_s = machine.parts[Kernel].garbage, trio.current_time()
+        while garbage.is_busy or machine.snapshots.current is not None:
+            # A little is freed at once, so that clients notice nothing of a small snapshot.
+            machine.chores.run_next()
+            if trio.current_time() - began_s >= _FREEING_S:
+                await trio.lowlevel.checkpoint()
+                began_s = trio.current_time()
+
     async def _load_beside(
         self, pieces: AsyncIterator[bytes], total_bytes: int, resync: FullResync, file: str | None
     ) -> str | None:
@@ -266,6 +278,12 @@ class FullSyncReceiver:
         else:
             # The old data has another history, and must not be mistaken for the primary's.
             machine.loading.begin(total_bytes, "primary")
+        if old_mib := own.budget.used_bytes >> 20:
+            why = "repl-diskless-load is swapdb" if member is None else "it counts in elections"
+            self._log.warning(
+                f"MASTER <-> REPLICA sync: The old data ({old_mib} MB) stays until the new data is "
+                f"complete, because {why}. This node needs memory for both, beyond maxmemory."
+            )
         fresh = Keyspace(own.database_count, own.clustered, machine.clock, machine.rng)
         functions = machine.functions.new_set()
         sink, file = await self._load(pieces, fresh, functions, file)
@@ -289,6 +307,8 @@ class FullSyncReceiver:
         self._log.notice("MASTER <-> REPLICA sync: Loading DB in memory")
         sink, reader = self._reader(keyspace, functions.load_stored)
         try:
+            if keyspace is self._machine.keyspace:
+                await self._free_old_data()
             async for piece in pieces:
                 for start in range(0, len(piece), _PIECE_BYTES):
                     if reader.is_done:
@@ -339,10 +359,8 @@ class FullSyncReceiver:
         """Stop writing the old data to files, which could otherwise replace the new data."""
         state = self._machine.persistence
         if state.is_saving:
-            self._log.notice(
-                "Stopping the child process: the replica is about to load a new data set."
-            )
-            state.files.stop_child()
+            self._log.notice("Stopping the snapshot: the replica is about to load a new data set.")
+            state.files.stop_saving()
         self._persistence.stop_aof()
 
     def _empty(self) -> None:

@@ -1,4 +1,4 @@
-"""Full synchronization of replicas: a forked child creates a snapshot, sent directly or from disk.
+"""Full synchronization of replicas: a snapshot, sent directly or from disk, and then the stream.
 
 All replicas that are waiting when a snapshot begins share it. It is sent in pieces, through
 connections that the data plane owns. A slow replica can delay the others of its group by at most
@@ -7,23 +7,21 @@ connections that the data plane owns. A slow replica can delay the others of its
 
 import os
 import socket
-from collections.abc import Callable
-from functools import partial
 from typing import Final
 
 import trio
 
 from ...data.keyspace import Keyspace
-from ...formats.rdb import Dialect
-from ...persistence.status import ChildKind
+from ...formats.rdb import Dialect, RdbLayout
+from ...formats.rdb.layout import write_whole
+from ...persistence.snapshot import Snapshot
+from ...persistence.status import RunKind
 from ...replication.primary import Peer, PeerState
 from ..clients.connection import Connection
 from ..clients.dataplane import DataPlane
-from ..persistence.child import Child, ChildProgress, ChildResult, PipeWriter
-from ..persistence.child_manager import ChildManager
-from ..persistence.child_priority import with_pauses
-from ..persistence.snapshots import save_snapshot, snapshot_pieces, temporary_snapshot_path
-from ..system.disk import Disk
+from ..persistence.background import reason_of
+from ..persistence.persistence import ServerPersistence
+from ..persistence.snapshots import rdb_layout
 from ..system.log import RedisLog
 
 #: The size of the pieces that are sent.
@@ -31,21 +29,22 @@ _PIECE_BYTES: Final = 256 * 1024
 #: The limit for unsent output, above which no further piece is read.
 _AHEAD_BYTES: Final = 1024 * 1024
 _PAUSE_S: Final = 0.005
+_CATCH_UP_PAUSE_S: Final = 0.001
 _RETRY_S: Final = 0.05
 
 
 class FullSyncSender:
     """Sends snapshots to replicas, one snapshot at a time."""
 
-    def __init__(
-        self, plane: DataPlane, log: RedisLog, disk: Disk, child_manager: ChildManager
-    ) -> None:
+    def __init__(self, plane: DataPlane, log: RedisLog, persistence: ServerPersistence) -> None:
         self._plane = plane
         self._machine = plane.machine
         self._replication = plane.machine.replication
         self._log = log
-        self._disk = disk
-        self._child_manager = child_manager
+        self._persistence, self._saver = persistence, persistence.saver
+        self._nursery: trio.Nursery | None = None
+        #: Set when the running snapshot has news.
+        self._progress = trio.Event()
         self._wanted = trio.Event()
 
     def send_snapshots(self) -> None:
@@ -64,14 +63,33 @@ class FullSyncSender:
 
     async def run(self) -> None:
         """Send snapshots until cancelled."""
-        while True:
-            await self._wanted.wait()
-            self._wanted = trio.Event()
-            while self._waiting():
-                if self._is_due():
-                    await self._send_one()
-                else:
-                    await trio.sleep(_RETRY_S)
+        async with trio.open_nursery() as self._nursery:
+            while True:
+                await self._wanted.wait()
+                self._wanted = trio.Event()
+                while self._waiting():
+                    if self._is_due():
+                        await self._send_one()
+                    else:
+                        await trio.sleep(_RETRY_S)
+
+    def send_held(self, peer: Peer) -> None:
+        """Send a replica the stream that was held back, as fast as it takes it."""
+        assert self._nursery is not None
+        self._nursery.start_soon(self._send_held, peer)
+
+    async def _send_held(self, peer: Peer) -> None:
+        # The output limit and `repl-timeout` apply to a replica that is online.
+        while peer.is_behind and self._alive([peer]):
+            has_room = _waiting_bytes(peer) <= _AHEAD_BYTES
+            try:
+                if has_room:
+                    peer.catch_up()
+            except OSError as failure:
+                self._log.warning(f"SYNC failed. Can't read the stream: {failure.strerror}")
+                self._drop([peer])
+            self._plane.flush_awake()
+            await trio.sleep(0 if has_room else _CATCH_UP_PAUSE_S)
 
     def _waiting(self) -> list[Peer]:
         return [
@@ -100,7 +118,7 @@ class FullSyncSender:
         return self._own_dialect if peer.understands_marks else Dialect.REDIS
 
     def _is_due(self) -> bool:
-        if self._machine.persistence.child is not None:
+        if not self._machine.persistence.is_idle:
             return False
         config, waiting = self._machine.config, self._next_group()
         # A durable shard has too few copies until its replicas are done, so they don't wait.
@@ -116,118 +134,93 @@ class FullSyncSender:
     async def _send_one(self) -> None:
         peers = self._next_group()
         is_diskless = self._is_diskless(peers)
-        mark = b"%040x" % self._machine.rng.getrandbits(160)
-        self._replication.begin_snapshot(peers)
-        self._plane.flush_awake()
         where = "replicas sockets" if is_diskless else "disk"
         self._log.notice(f"Starting BGSAVE for SYNC with target: {where}")
-        child = self._start_child(peers, is_diskless)
-        if child is None:
-            self._drop(peers)
-            return
-        what = "Background RDB transfer" if is_diskless else "Background saving"
-        self._log.notice(f"{what} started by pid {child.pid}")
-        is_complete = False
-        try:
-            if is_diskless:
-                is_complete = await self._send_pipe(child, peers, mark)
-            else:
-                is_complete = await self._wait_for_file(child, peers)
-        finally:
-            if child.result is None:
-                child.stop()
-                child.poll(blocking=True)
-            self._child_manager.settle(child)
-            child.close()
-        if is_complete and not is_diskless:
+        # No command may run from here until the snapshot has begun.
+        self._replication.begin_snapshot(peers, self._machine.snapshots.spill)
+        if is_diskless:
+            is_complete = await self._send_directly(peers)
+        elif is_complete := await self._write_file(peers):
             await self._send_file(peers)
-        elif not is_complete:
+        if not is_complete:
             self._log.warning("Background transfer terminated with an error")
             self._drop(peers)
 
-    def _start_child(self, peers: list[Peer], is_diskless: bool) -> Child | None:
-        job: Callable[[PipeWriter], int | None] = self._write_to_disk
-        on_end = self._on_written
-        if is_diskless:
-            job, on_end = partial(self._write_to_pipe, peers[0]), self._on_piped
-        return self._child_manager.start(
-            ChildKind.SNAPSHOT, job, on_end, feeds_replicas=is_diskless, lends_pipe=True
+    async def _send_directly(self, peers: list[Peer]) -> bool:
+        machine, reader = self._machine, peers[0]
+        mark = b"%040x" % machine.rng.getrandbits(160)
+        layout = rdb_layout(
+            machine, dialect=self._dialect_for(reader), has_functions=reader.wants_functions
         )
-
-    def _on_piped(self, child: Child, result: ChildResult) -> None:
-        self._machine.persistence.end_child()
-
-    def _on_written(self, child: Child, result: ChildResult) -> None:
-        state = self._machine.persistence
-        if result.is_success:
-            state.on_background_saved()
-            return
-        self._disk.discard(temporary_snapshot_path(self._machine.config.dbfilename, child.pid))
-        state.on_background_save_failed(was_ordered=child.was_ordered_to_stop)
-
-    # --- in the child ---------------------------------------------------------------------------
-
-    def _write_to_pipe(self, reader: Peer, pipe: PipeWriter) -> int:
-        machine = self._machine
-        if not reader.wants_functions:
-            machine.functions.clear()
-        keyspace = machine.keyspace
-        if reader.is_filtered:
-            keyspace = Keyspace(1, False, machine.clock, machine.rng)
-        for piece in with_pauses(
-            snapshot_pieces(machine, keyspace, dialect=self._dialect_for(reader))
-        ):
-            pipe.write(piece)
-        pipe.flush()
-        return 0
-
-    def _write_to_disk(self, pipe: PipeWriter) -> int:
-        try:
-            progress = ChildProgress(pipe)
-            save_snapshot(self._machine, self._disk, self._machine.config.dbfilename, progress)
-        except OSError as failure:
-            self._log.warning(f"Write error saving DB on disk: {failure.strerror}")
-            return 1
-        progress.tell()
-        return 0
-
-    # --- sending --------------------------------------------------------------------------------
-
-    async def _send_pipe(self, child: Child, peers: list[Peer], mark: bytes) -> bool:
         for peer in peers:
             peer.state = PeerState.SNAPSHOT_IS_STREAMED
-        await self._send(peers, b"$EOF:%b\r\n" % mark)
-        while True:
-            await trio.lowlevel.wait_readable(child.pipe)
-            piece = os.read(child.pipe, _PIECE_BYTES)
-            if not piece:
-                break
-            await self._send(peers, piece, child)
-            if not self._alive(peers):
-                self._log.warning(
-                    "Diskless rdb transfer, last replica dropped, killing fork child."
-                )
-                return False
-        self._log.notice(
-            "Diskless rdb transfer, done reading from pipe, "
-            f"{len(self._alive(peers))} replicas still up."
-        )
-        if not (await child.wait()).is_success:
+        self._log.notice("Background RDB transfer started")
+        if reader.is_filtered:
+            empty = Keyspace(1, False, machine.clock, machine.rng)
+            await self._send(peers, b"$EOF:%b\r\n%b" % (mark, b"".join(write_whole(empty, layout))))
+        elif not await self._send_snapshot(peers, layout, mark):
             return False
         await self._send(peers, mark)
         self._finish(peers)
         return True
 
-    async def _wait_for_file(self, child: Child, peers: list[Peer]) -> bool:
-        """Whether a snapshot is on disk; False if no replica is waiting for it anymore."""
-        while child.poll() is None:
-            if not (self._alive(peers) or self._waiting() or self._machine.config.save):
-                self._log.notice(
-                    "Stopping the child process: no replica is waiting for the snapshot"
-                )
-                child.stop()
-            await trio.sleep(_RETRY_S)
-        return (await child.wait()).is_success
+    async def _send_snapshot(self, peers: list[Peer], layout: RdbLayout, mark: bytes) -> bool:
+        state = self._machine.persistence
+
+        def on_step() -> None:
+            if snapshot.has_batch(_PIECE_BYTES):
+                self._progress.set()
+
+        def on_end(failure: BaseException | None) -> None:
+            state.end_run()
+            self._progress.set()
+
+        self._saver.begin(RunKind.SNAPSHOT, on_end, feeds_replicas=True)
+        run, snapshot = state.run, self._saver.stream(layout, on_step)
+        try:
+            await self._send(peers, b"$EOF:%b\r\n" % mark)
+            while self._alive(peers) and not (snapshot.is_complete or snapshot.is_aborted):
+                if piece := snapshot.take_batch(_PIECE_BYTES):
+                    self._machine.snapshots.wake()
+                    await self._send(peers, piece, snapshot)
+                else:
+                    await self._await_progress()
+        finally:
+            if state.run is run:
+                self._saver.stop()
+        if snapshot.failure is not None:
+            self._log.warning(f"Can't create the snapshot: {reason_of(snapshot.failure)}")
+        elif not (count := len(self._alive(peers))):
+            self._log.warning("Diskless rdb transfer, last replica dropped, stopping the snapshot.")
+        elif snapshot.is_complete:
+            self._log.notice(f"Diskless rdb transfer, done, {count} replicas still up.")
+        return snapshot.is_complete
+
+    async def _await_progress(self) -> None:
+        """Wait for news, but not so long that a lost replica goes unnoticed."""
+        self._progress = trio.Event()
+        with trio.move_on_after(_RETRY_S):
+            await self._progress.wait()
+
+    async def _write_file(self, peers: list[Peer]) -> bool:
+        """Whether a snapshot is on disk; it is stopped if no replica is waiting for it anymore."""
+        results: list[bool] = []
+
+        def on_end(is_saved: bool) -> None:
+            results.append(is_saved)
+            self._progress.set()
+
+        self._persistence.save_in_background(on_end)
+        self._plane.flush_awake()
+        while not results:
+            if self._alive(peers) or self._waiting() or self._machine.config.save:
+                await self._await_progress()
+            else:
+                self._log.notice("Stopping the snapshot: no replica is waiting for it")
+                self._saver.stop()
+        return results[0]
+
+    # --- sending --------------------------------------------------------------------------------
 
     async def _send_file(self, peers: list[Peer]) -> None:
         path = self._machine.config.dbfilename
@@ -259,8 +252,10 @@ class FullSyncSender:
     def _alive(self, peers: list[Peer]) -> list[Peer]:
         return [peer for peer in peers if peer.session.transport is not None]
 
-    async def _send(self, peers: list[Peer], piece: bytes, child: Child | None = None) -> None:
-        """Send a piece, and wait until there is room for the next or `child` has failed.
+    async def _send(
+        self, peers: list[Peer], piece: bytes, snapshot: Snapshot | None = None
+    ) -> None:
+        """Send a piece, and wait until there is room for the next or `snapshot` is aborted.
 
         Replicas that have no room for `repl-timeout` are dropped.
         """
@@ -272,7 +267,7 @@ class FullSyncSender:
         began_s = trio.current_time()
         # The data plane sends the output, and doesn't report when there is room.
         while slow := [peer for peer in self._alive(peers) if _waiting_bytes(peer) > _AHEAD_BYTES]:
-            if child is not None and (result := child.poll()) and not result.is_success:
+            if snapshot is not None and snapshot.is_aborted:
                 return
             if trio.current_time() - began_s >= self._machine.config.repl_timeout:
                 self._log.warning("Disconnecting timedout replica (full sync)")

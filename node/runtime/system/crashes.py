@@ -67,15 +67,6 @@ def _is_lack_of_memory(failure: BaseException | None) -> bool:
     )
 
 
-def keep_reports_out_of_other_files() -> None:
-    """Send crash reports to stderr, in a child that closes the inherited files.
-
-    Otherwise, the next file that it opens could get the descriptor of the log, and the reports.
-    """
-    if faulthandler.is_enabled():
-        faulthandler.enable(2)
-
-
 def crash() -> None:
     """DEBUG SEGFAULT: crash as if because of a bug."""
     os.kill(os.getpid(), signal.SIGSEGV)

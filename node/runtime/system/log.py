@@ -2,7 +2,7 @@
 
     12345:M 21 Nov 2026 09:20:01.123 * Ready to accept connections tcp
 
-Process ID, role (C during startup and in child processes, M primary, S replica, X sentinel), time,
+Process ID, role (C during startup, M primary, S replica, X sentinel), time,
 level, text.
 """
 

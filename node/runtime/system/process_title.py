@@ -1,4 +1,4 @@
-"""Sets the process title that `ps` and `top` show for a node and its children: role and address.
+"""Sets the process title that `ps` and `top` show for a node: role and address.
 
 Without it, all nodes forked by one supervisor would look the same.
 """
@@ -24,16 +24,11 @@ def keep_title(config: Config, name: str, config_path: str) -> None:
     """Set the process title from `proc-title-template`, now and after each change."""
 
     def show() -> None:
-        show_title(config, name, config_path)
+        if config.set_proc_title:
+            setproctitle(title_of(config, name, config_path))
 
     config.on_change("proc-title-template", show)
     show()
-
-
-def show_title(config: Config, name: str, config_path: str) -> None:
-    """Set the process title, if `set-proc-title` allows it."""
-    if config.set_proc_title:
-        setproctitle(title_of(config, name, config_path))
 
 
 def title_of(config: Config, name: str, config_path: str) -> str:

@@ -8,7 +8,6 @@ from clustrio.node.dispatch.records import Certificate, Records
 from clustrio.node.features.client_eviction import BASE_BYTES, client_bytes
 from clustrio.node.observe.registry import InfoRegistry
 from clustrio.node.observe.traffic import Traffic
-from clustrio.node.persistence.status import ChildKind
 
 from ..clustered import node_serving
 from ..harness import MemoryNode, info
@@ -197,22 +196,6 @@ def test_the_peak_is_noticed_between_two_questions(node: MemoryNode) -> None:
     node.tick()
     node.call("DEL", "big")
     assert int(info(node, "memory")["used_memory_peak"]) > 1_000_000
-
-
-def test_keys_are_counted_before_there_is_a_child_and_nothing_is_measured_beside_it() -> None:
-    node = MemoryNode()
-    node.call("MSET", *range(10))
-    state = node.machine.persistence
-    state.prepare_child()
-    state.begin_child(ChildKind.SNAPSHOT)
-    assert info(node, "persistence")["current_save_keys_total"] == "5"
-    node.call("SET", "big", b"x" * 1_000_000)
-    node.advance(1000)
-    node.tick()
-    assert node.machine.parts[Traffic].peak_memory_bytes < 1_000_000
-    state.end_child()
-    node.tick()
-    assert node.machine.parts[Traffic].peak_memory_bytes > 1_000_000
 
 
 def test_rates_are_means_of_sixteen_samples(node: MemoryNode) -> None:

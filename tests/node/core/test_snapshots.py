@@ -143,9 +143,9 @@ def test_lists_are_written_in_listpacks_and_read_again(seed: int) -> None:
         longest = random.choice((100, 8192))
         near = [b"x" * (longest + more) for more in (-8, -2, 0, 1)]
         texts = [random.choice((random_text(random, 99), *near)) for _ in range(300)]
-        written = core.list_nodes(core.ListValue(texts), longest)
+        written = core.list_nodes(core.ListValue(texts), longest, 0, len(texts))
         assert written is not None
-        for nodes in (written, listpack.split_listpacks(texts, longest)):
+        for nodes in (written[0], listpack.split_listpacks(texts, longest)):
             again, found = core.ListValue(), []
             for is_plain, node in nodes:
                 if is_plain:

@@ -5,7 +5,6 @@ import pytest
 from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.features.client_eviction import BASE_BYTES
 from clustrio.node.features.eviction import Eviction
-from clustrio.node.persistence.status import ChildKind
 
 from ..harness import Failure, MemoryNode, Word
 
@@ -208,15 +207,3 @@ def test_pipelines_take_what_single_requests_take(policy: str, is_observed: bool
         assert 220_000 < measured < 250_200
         volatile = [key for key, _, end_ms in database.items() if end_ms is not None]
         assert len(volatile) == database.lifetime_count
-
-
-def test_reading_changes_no_memory_that_a_child_shares() -> None:
-    node = MemoryNode(maxmemory_policy="allkeys-lru")
-    node.call("SET", "k", "v")
-    node.advance(5000)
-    node.machine.persistence.begin_child(ChildKind.SNAPSHOT)
-    node.call("GET", "k")
-    assert node.call("OBJECT", "IDLETIME", "k") == 5
-    node.machine.persistence.end_child()
-    node.call("GET", "k")
-    assert node.call("OBJECT", "IDLETIME", "k") == 0

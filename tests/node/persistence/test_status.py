@@ -2,7 +2,8 @@
 
 import pytest
 
-from clustrio.node.persistence.status import AofState, ChildKind
+from clustrio.node.formats.rdb import RdbLayout, SnapshotFacts
+from clustrio.node.persistence.status import AofState, RunKind
 
 from ..harness import START_MS, Failure, MemoryNode
 
@@ -17,12 +18,12 @@ def node_with(**settings: str) -> tuple[MemoryNode, list[str]]:
 
     def save() -> bool:
         orders.append("save")
-        state.begin_child(ChildKind.SNAPSHOT)
+        state.begin_run(RunKind.SNAPSHOT)
         return True
 
     def rewrite() -> bool:
         orders.append("rewrite")
-        state.begin_child(ChildKind.REWRITE)
+        state.begin_run(RunKind.REWRITE)
         return True
 
     node.files.start_background_save = save
@@ -50,21 +51,21 @@ def test_a_save_point_is_due_after_its_time_and_its_changes() -> None:
     assert state.snapshots.last_took_s == 2
 
 
-def test_info_shows_how_far_a_child_is() -> None:
+def test_info_shows_how_far_a_snapshot_is() -> None:
     node, _ = node_with(save='""')
     state = node.machine.persistence
     for number in range(8):
-        node.call("SET", number, "x")
-    state.prepare_child()
-    state.begin_child(ChildKind.SNAPSHOT)
-    state.on_child_progress(2, 5000)
-    state.on_child_progress(6, 4096)
-    node.advance(3000)
+        node.call("SET", number, "x" * 12_000)
+    state.begin_run(RunKind.SNAPSHOT)
+    state.watch(node.machine.snapshots.begin(RdbLayout(SnapshotFacts(), compress=False), tuple))
+    node.call("DEL", *range(6))
     shown = node.call("INFO", "persistence").decode().split("\r\n")
+    size = int(shown[3].partition(":")[2])
+    assert 72_000 < size < 73_000
     assert shown[3:9] == [
-        "current_cow_peak:5000",
-        "current_cow_size:4096",
-        "current_cow_size_age:3",
+        f"current_cow_peak:{size}",
+        f"current_cow_size:{size}",
+        "current_cow_size_age:0",
         "current_fork_perc:75.00",
         "current_save_keys_processed:6",
         "current_save_keys_total:8",
@@ -72,7 +73,7 @@ def test_info_shows_how_far_a_child_is() -> None:
     state.on_background_saved()
     shown = node.call("INFO", "persistence").decode().split("\r\n")
     assert "current_save_keys_total:0" in shown
-    assert "rdb_last_cow_size:5000" in shown
+    assert f"rdb_last_cow_size:{size}" in shown
 
 
 def test_after_a_failure_the_next_try_waits() -> None:
@@ -93,14 +94,14 @@ def test_after_a_failure_the_next_try_waits() -> None:
 def test_writes_are_refused_while_saving_fails() -> None:
     node, _ = node_with(save="1 1")
     state = node.machine.persistence
-    state.begin_child(ChildKind.SNAPSHOT)
+    state.begin_run(RunKind.SNAPSHOT)
     state.on_background_save_failed()
     for words in (("SET", "a", "b"), ("PING",)):
         assert str(node.call(*words)).startswith("MISCONF Redis is configured to save RDB")
     assert node.call("GET", "a") is None
     state.on_saved()
     assert node.call("SET", "a", "b") == "OK"
-    state.begin_child(ChildKind.SNAPSHOT)
+    state.begin_run(RunKind.SNAPSHOT)
     state.on_background_save_failed(was_ordered=True)
     assert node.call("SET", "a", "b") == "OK"
 
@@ -174,23 +175,23 @@ def test_rewrites_that_fail_become_rare() -> None:
             *(None, "BGSAVE CANCEL"),
             Failure("ERR Background saving is currently not in progress or scheduled"),
         ),
-        (ChildKind.SNAPSHOT, "BGSAVE CANCEL", "Background saving cancelled"),
+        (RunKind.SNAPSHOT, "BGSAVE CANCEL", "Background saving cancelled"),
         (None, "BGREWRITEAOF", "Background append only file rewriting started"),
-        (ChildKind.SNAPSHOT, "SAVE", Failure("ERR Background save already in progress")),
-        (ChildKind.SNAPSHOT, "BGSAVE", Failure("ERR Background save already in progress")),
+        (RunKind.SNAPSHOT, "SAVE", Failure("ERR Background save already in progress")),
+        (RunKind.SNAPSHOT, "BGSAVE", Failure("ERR Background save already in progress")),
         (
-            ChildKind.SNAPSHOT,
+            RunKind.SNAPSHOT,
             "BGREWRITEAOF",
             "Background append only file rewriting scheduled",
         ),
         (
-            ChildKind.REWRITE,
+            RunKind.REWRITE,
             "BGREWRITEAOF",
             Failure("ERR Background append only file rewriting already in progress"),
         ),
-        (ChildKind.REWRITE, "BGSAVE SCHEDULE", "Background saving scheduled"),
+        (RunKind.REWRITE, "BGSAVE SCHEDULE", "Background saving scheduled"),
         (
-            ChildKind.REWRITE,
+            RunKind.REWRITE,
             "BGSAVE",
             Failure(
                 "ERR Another child process is active (AOF?): can't BGSAVE right now. Use BGSAVE "
@@ -199,17 +200,17 @@ def test_rewrites_that_fail_become_rare() -> None:
         ),
     ],
 )
-def test_one_child_at_a_time(running: ChildKind | None, words: str, reply: str | Failure) -> None:
+def test_one_run_at_a_time(running: RunKind | None, words: str, reply: str | Failure) -> None:
     node, _ = node_with()
     if running is not None:
-        node.machine.persistence.begin_child(running)
+        node.machine.persistence.begin_run(running)
     assert node.call(*words.split()) == reply
 
 
 def test_what_was_scheduled_starts_when_the_child_is_gone() -> None:
     node, orders = node_with()
     state = node.machine.persistence
-    state.begin_child(ChildKind.REWRITE)
+    state.begin_run(RunKind.REWRITE)
     node.call("BGSAVE", "SCHEDULE")
     node.tick()
     assert orders == []

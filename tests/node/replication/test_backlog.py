@@ -39,24 +39,6 @@ def test_a_chunk_that_is_larger_than_the_backlog_is_cut() -> None:
     backlog.append(b"b" * 900 + b"c" * 90)
     assert backlog.held_bytes == 100
     assert b"".join(backlog.since(backlog.first_offset)) == b"b" * 10 + b"c" * 90
-    backlog.keep_from(1035)
-    backlog.append(b"d" * 200)
-    assert backlog.first_offset <= 1035
-    assert b"".join(backlog.since(1035)) == b"c" * 6 + b"d" * 200
-
-
-def test_nothing_is_dropped_that_a_replica_waits_for() -> None:
-    backlog = Backlog(100, 1)
-    backlog.append(b"a" * 50)
-    backlog.keep_from(51)
-    for _ in range(10):
-        backlog.append(b"x" * 50)
-    assert (backlog.first_offset, backlog.held_bytes) == (51, 500)
-    assert b"".join(backlog.since(51)) == b"x" * 500
-    backlog.keep_from(301)
-    assert backlog.first_offset == 301
-    backlog.keep_from(None)
-    assert backlog.held_bytes == 100
 
 
 MINE, OLD, OTHER = b"a" * 40, b"b" * 40, b"c" * 40

@@ -1,29 +1,34 @@
 """What INFO tells of replicas: how much waits for them, and how much they were sent."""
 
+import re
+
 from ..harness import MemoryNode, info, outbox
 from .attached import attach
 
 
-def test_what_waits_for_replicas_is_kept_once_and_shown() -> None:
+def test_the_stream_for_a_new_replica_waits_outside_of_memory() -> None:
     node = MemoryNode(repl_backlog_size=16384, client_output_buffer_limit="replica 0 0 0")
     replication = node.machine.replication
-    peers = [attach(node, port, online=False)[1] for port in (7001, 7002)]
-    replication.begin_snapshot(peers)
-    for _ in range(10):
-        node.call("SET", "key", "x" * 10_000)
-    assert 100_000 < int(info(node, "replication")["repl_backlog_histlen"]) < 101_000
-    memory = info(node, "memory")
-    assert 100_000 < int(memory["mem_total_replication_buffers"]) < 105_000
-    assert int(memory["mem_replication_backlog"]) == 16384
-    # One that was away for long can go on, too.
-    away = node.connect()
-    sent = away.receive(("PSYNC", replication.history.identity, 1)) + outbox(away)
-    assert sent.count(b"SET") == 10
-    node.machine.clients.disconnect(peers[0].session)
-    now = info(node, "memory")["mem_total_replication_buffers"]
-    assert now == memory["mem_total_replication_buffers"]
-    node.machine.clients.disconnect(peers[1].session)
-    assert int(info(node, "replication")["repl_backlog_histlen"]) < 30_000
+    client, peer = attach(node, online=False)
+    replication.begin_snapshot([peer], lambda block: lambda: block)
+    outbox(client)
+    began = replication.offset
+    for number in range(60):
+        node.call("SET", "key", f"<{number}>".ljust(100_000))
+    assert int(info(node, "replication")["repl_backlog_histlen"]) == 16384
+    assert 2_000_000 < int(info(node, "memory")["mem_total_replication_buffers"]) < 2_200_000
+    replication.put_online(peer)
+    node.call("SET", "key", "<60>")
+    sent = b""
+    while peer.is_behind:
+        peer.catch_up()
+        piece = outbox(client)
+        assert len(piece) < 1_200_000
+        sent += piece
+    node.call("SET", "key", "<61>")
+    sent += outbox(client)
+    assert len(sent) == replication.offset - began
+    assert [*map(int, re.findall(rb"<(\d+)>", sent))] == [*range(62)]
 
 
 def test_info_tells_how_much_replicas_were_sent(node: MemoryNode) -> None:

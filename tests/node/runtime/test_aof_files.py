@@ -26,9 +26,13 @@ def files(node: MemoryNode, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def rewrite(files: AofFiles) -> None:
-    files.begin_increment()
+    increment = files.plan_increment()
+    assert increment is not None
+    increment.prepare()
+    files.use_increment(increment)
+    increment.close()
     Path("temp.aof").write_bytes(b"base")
-    files.take_new_base("temp.aof", True)
+    files.install_base("temp.aof", is_snapshot=True)
 
 
 def open_files() -> int:
@@ -44,10 +48,10 @@ def open_files() -> int:
 
 def test_removed_files_are_left_for_another_thread_to_close(files: AofFiles) -> None:
     left: list[int] = []
-    files.close_removed = left.append
     old = {each.name for each in files.manifest.files()}
     assert len(old) == 2
-    rewrite(files)
+    Path("copy.rdb").write_bytes(b"base")
+    files.begin_with("copy.rdb", left.append)
     kept = {each.name for each in files.manifest.files()} | {files.manifest.file_name}
     assert set(os.listdir("appendonlydir")) == kept
     assert not kept & old
@@ -129,7 +133,6 @@ def test_no_rewrite_begins_while_a_write_waits_for_the_disk(
     node, disk = MemoryNode(appendonly="yes"), NearlyFullDisk()
     plane = DataPlane(node.machine)
     server = ServerPersistence(node.machine, plane, RedisLog("log.txt"), disk)
-    monkeypatch.setattr(server.child, "start", lambda *_: None)
     assert trio.run(server.load_at_start, lambda: None)
     assert node.call("INCR", "n") == 1
     server.flush_aof()

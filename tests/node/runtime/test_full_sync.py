@@ -1,7 +1,5 @@
 """A snapshot for a replica that reads no more: what ends the sending before the time is up."""
 
-import os
-import signal
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -20,7 +18,7 @@ async def sending(tmp_path: Path) -> AsyncIterator[Server]:
     """A server that is in the middle of a snapshot."""
     settings = "repl-diskless-sync-delay 0\nrdbcompression no\nrepl-timeout 3600"
     async with running(tmp_path, settings) as server, await connect(tmp_path) as replica:
-        # More than pipe, sockets and the server itself take in.
+        # More than sockets and the server itself take in.
         database = server.machine.keyspace.database(0)
         for number in range(8):
             database.set(b"%d" % number, b"x" * (1 << 20))
@@ -30,14 +28,7 @@ async def sending(tmp_path: Path) -> AsyncIterator[Server]:
         assert state.is_saving
         yield server
         # Without a byte being read.
-        await until(lambda: state.child is None and not peers)
-
-
-async def test_a_child_that_is_killed_is_missed_at_once(tmp_path: Path) -> None:
-    async with sending(tmp_path):
-        log = (tmp_path / "log").read_text()
-        pid = log.partition("Background RDB transfer started by pid ")[2].split()[0]
-        os.kill(int(pid), signal.SIGKILL)
+        await until(lambda: state.run is None and not peers)
 
 
 async def test_data_that_is_flushed_is_sent_no_further(tmp_path: Path) -> None:
@@ -50,7 +41,7 @@ async def test_a_new_time_limit_holds_for_a_replica_that_is_slow_already(tmp_pat
         server.config.put(Config.repl_timeout, 0)
 
 
-async def test_replicas_wait_for_the_child_while_it_writes_to_them(tmp_path: Path) -> None:
+async def test_replicas_wait_for_the_snapshot_while_it_is_sent(tmp_path: Path) -> None:
     async with sending(tmp_path) as server, await connect(tmp_path) as client:
         reply = await ask(client, b"INFO replication\r\n", 1)
         assert b"state=wait_bgsave," in reply

@@ -1,4 +1,4 @@
-"""How nodes and their children are called in the process list."""
+"""How nodes are called in the process list."""
 
 import pytest
 

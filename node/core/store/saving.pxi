@@ -1,0 +1,129 @@
+"""Which keys a snapshot still needs; `saving.py` explains the methods. A position is a hash."""
+
+cdef enum:
+    # The keys that one call looks at, if it encodes none of them.
+    PASSED_KEYS = 256
+    # Encoding a key in Python takes at least as long as this many bytes, and an object as that.
+    ITEM_BYTES = 512
+    UNMEASURED_BYTES = 4096
+
+
+cdef class Saving(AccessStats):
+    """The unsaved keys of a store; `Store` adds everything else."""
+
+    cdef public object saver
+
+    cdef object value_object(self, Entry *entry):
+        raise NotImplementedError
+
+    def begin_saving(self):
+        cdef uint32_t number
+        for number in range(SLOT_COUNT):
+            if self.slots[number].count:
+                self.slots[number].mark ^= MARK
+
+    def is_unsaved(self, bytes key not None):
+        cdef Place place = self.find_object(key)
+        return self.is_unsaved_at(&place)
+
+    def mark_saved(self, bytes key not None):
+        cdef Place place = self.find_object(key)
+        if self.is_unsaved_at(&place):
+            place.entry.shape ^= MARK
+
+    def preserve_key(self, bytes key not None, bint may_change=True):
+        cdef Place place = self.find_object(key)
+        self.preserve(&place, may_change)
+
+    cdef int _preserve(self, Place *place, bint may_change) except -1:
+        cdef Buffer buffer
+        texts = None if self.saver is None else self.saver.texts
+        if texts is not None and is_inline_string(place.entry):
+            memset(&buffer, 0, sizeof(buffer))
+            try:
+                add_saved(self, place.entry, &buffer, texts[0], texts[1])
+                self.saver.on_string(PyBytes_FromStringAndSize(buffer.at, buffer.size))
+            finally:
+                free(buffer.at)
+        elif self.saver is not None:
+            self.saver.on_item(self._item(place.entry), may_change)
+        place.entry.shape = place.entry.shape & ~<uint32_t>MARK | self.slots[place.slot].mark
+        return 0
+
+    cdef tuple _item(self, Entry *entry):
+        end_ms = end_ms_of(entry) if entry.shape & VOLATILE else None
+        return key_object(entry), self.value_object(entry), end_ms
+
+    def save_keys(self, uint32_t number, uint32_t start, tuple texts, size_t most_bytes,
+                  bint only_unsaved):
+        cdef Slot *slot = &self.slots[number % SLOT_COUNT]
+        cdef size_t longest = 0 if texts is None else texts[0], count = 0, work = 0
+        cdef uint32_t index, hash = 0, last = start
+        cdef Buffer buffer
+        cdef Entry *entry
+        cdef list others = []
+        encode = None if texts is None else texts[1]
+        memset(&buffer, 0, sizeof(buffer))
+        try:
+            for index in range(home_of(slot, start), slot.room):
+                if index + 8 < slot.room:
+                    prefetch(entry_of(slot.words[index + 8]))
+                hash = <uint32_t>(slot.words[index] >> HASH_SHIFT)
+                if not slot.words[index] or hash < start:
+                    continue
+                if hash != last and work >= most_bytes:
+                    break
+                last, entry = hash, entry_of(slot.words[index])
+                if only_unsaved and entry.shape & MARK == slot.mark:
+                    work += 16
+                elif texts is not None and is_inline_string(entry):
+                    add_saved(self, entry, &buffer, longest, encode)
+                    entry.shape ^= MARK if only_unsaved else 0
+                    count += 1
+                    work += entry_size(entry)
+                else:
+                    others.append(self._item(entry))
+                    work += ITEM_BYTES + work_of(entry)
+            else:
+                hash = 0
+            return PyBytes_FromStringAndSize(buffer.at, buffer.size), count, others, hash
+        finally:
+            free(buffer.at)
+
+    def unsaved_values(self, uint32_t number, uint32_t start):
+        cdef list values = []
+        return values, self._pass(number % SLOT_COUNT, start, values)
+
+    def skip_keys(self, uint32_t number, uint32_t start):
+        return self._pass(number % SLOT_COUNT, start, None)
+
+    cdef int64_t _pass(self, uint32_t number, uint32_t start, list values) except -1:
+        """Collect the values of some unsaved keys; without a list, mark them as saved."""
+        cdef Buffer entries
+        cdef Entry *entry
+        memset(&entries, 0, sizeof(entries))
+        try:
+            following = self.gather(number, start, PASSED_KEYS, &entries)
+            for entry in (<Entry **>entries.at)[:entries.size // sizeof(Entry *)]:
+                if entry.shape & MARK == self.slots[number].mark:
+                    continue
+                if values is None:
+                    entry.shape ^= MARK
+                elif not is_inline_string(entry):
+                    values.append(self.value_object(entry))
+            return following
+        finally:
+            free(entries.at)
+
+
+cdef inline bint is_inline_string(Entry *entry) noexcept:
+    return entry.shape & (OBJECT | KIND_MASK) in (0, EDITED)
+
+
+cdef size_t work_of(Entry *entry) noexcept:
+    """About how many bytes there are to encode."""
+    if not entry.shape & OBJECT:
+        return entry_size(entry)
+    if isinstance(<object>reference_of(entry).value, Collection):
+        return (<Collection>reference_of(entry).value).used_bytes
+    return max(<uint64_t>UNMEASURED_BYTES, reference_of(entry).size)

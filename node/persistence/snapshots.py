@@ -1,0 +1,102 @@
+"""Gives the running snapshot its turns, and lets clients wait for large values that it needs."""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from ..dispatch.clients import Clients
+from ..dispatch.gate import Gate
+from ..dispatch.kernel import Kernel
+from ..dispatch.registry import Command
+from ..dispatch.session import ClientKind, Session, Wait
+from ..formats.rdb.layout import Layout
+from .snapshot import LARGE_BYTES, Snapshot
+from .spool import Spill, Spool, no_spill
+
+#: The share of the time that a snapshot gets under any load.
+_SHARE: Final = 0.25
+#: The share doesn't grow with the number of keys: nothing piles up while they wait.
+_HIGH_BACKLOG_KEYS: Final = 1 << 40
+
+
+class Snapshots:
+    """The snapshots of one node; there is at most one at a time."""
+
+    def __init__(self, kernel: Kernel, clients: Clients, gate: Gate) -> None:
+        self._kernel, self._clients, self._gate = kernel, clients, gate
+        #: Where spools put what doesn't fit into memory.
+        self.spill: Spill = no_spill
+        #: The snapshot that is walking through the keys, even if it was aborted.
+        self.current: Snapshot | None = None
+        self._on_step: Callable[[], object] | None = None
+        self._chore = kernel.chores.add(
+            "snapshot", self._step, self._backlog, high_backlog=_HIGH_BACKLOG_KEYS, share=_SHARE
+        )
+        #: When the next key is due, while `rdb-key-save-delay` is set.
+        self._due_ns = self._delay_ns = 0
+
+    def connect(self, spill: Spill) -> None:
+        """Set the temporary files of the node."""
+        self.spill = spill
+
+    def begin(
+        self, layout: Layout, on_step: Callable[[], object], large_bytes: int = LARGE_BYTES
+    ) -> Snapshot:
+        """Begin a snapshot, between two commands. `on_step` should `take` from it, and `wake`."""
+        while self.current is not None:
+            assert self.current.is_aborted or not self.current.is_walking
+            self._step(bool)
+        kernel = self._kernel
+        snapshot = self.current = Snapshot(kernel, layout, Spool(self.spill), large_bytes)
+        self._on_step, self._gate.await_snapshot = on_step, self._postpone
+        # Like a child process of Redis, it keeps the value with which it began.
+        self._due_ns, self._delay_ns = kernel.timer(), kernel.config.rdb_key_save_delay * 1000
+        if self._delay_ns > 0:
+            snapshot.piece_bytes = 1
+        self.wake()
+        return snapshot
+
+    def wake(self) -> None:
+        """Continue, because the reader has caught up, or has aborted the snapshot."""
+        if self.current is not None:
+            self._chore.wake()
+
+    def _backlog(self) -> int:
+        snapshot = self.current
+        return 0 if snapshot is None else max(1, snapshot.keys_total - snapshot.keys_done)
+
+    def _step(self, is_time_up: Callable[[], bool]) -> bool:
+        snapshot, on_step = self.current, self._on_step
+        if snapshot is None or on_step is None:
+            return False
+        while (has_more := not self._is_delayed(snapshot) and snapshot.step()) and not is_time_up():
+            pass
+        if not snapshot.is_walking:
+            self.current = self._on_step = self._gate.await_snapshot = None
+        on_step()
+        return has_more
+
+    def _is_delayed(self, snapshot: Snapshot) -> bool:
+        """`rdb-key-save-delay`, for tests. The next tick wakes the chore."""
+        if self._delay_ns <= 0 or snapshot.is_aborted or snapshot.is_awaited:
+            return False
+        return self._kernel.timer() < self._due_ns + snapshot.keys_done * self._delay_ns
+
+    def _postpone(self, session: Session, command: Command, args: list[bytes]) -> bool:
+        """Park a client that is about to change a large value, until the snapshot has it."""
+        snapshot = self.current
+        may_wait = session.may_block and session.kind not in (ClientKind.MASTER, ClientKind.REPLICA)
+        if snapshot is None or not (may_wait and command.is_write and command.keys_of):
+            return False
+        wait = Wait("paused", None, bytes, lambda: None)
+        resume = partial(self._resume, session, wait)
+        if not any(snapshot.hurry(session.db, key, resume) for key in command.keys_of(args)):
+            return False
+        session.backlog.insert(0, args)
+        self._clients.park(session, wait)
+        self.wake()
+        return True
+
+    def _resume(self, session: Session, wait: Wait) -> None:
+        if session.wait is wait:
+            self._clients.unpark(session, b"")

@@ -1,0 +1,104 @@
+"""A queue of bytes that takes little memory, however slowly it is read."""
+
+from collections import deque
+from collections.abc import Callable
+from typing import Final
+
+#: Stores a block outside of memory, and returns the function that reads it, which may raise
+#: OSError. Returns None if it cannot store the block.
+Spill = Callable[[bytes], Callable[[], bytes] | None]
+
+#: Small pieces are joined to blocks of this size.
+_BLOCK_BYTES: Final = 64 * 1024
+#: The size of the blocks that stay in memory.
+MEMORY_BYTES: Final = 2 * 1024 * 1024
+
+
+def no_spill(block: bytes) -> None:
+    """The `Spill` of a node without a disk."""
+
+
+class Section:
+    """A part of a spool, which can grow until it is closed."""
+
+    def __init__(self) -> None:
+        self.blocks: deque[bytes | Callable[[], bytes]] = deque()
+        self.loose: list[bytes] = []
+        self.loose_bytes = 0
+        self.size_bytes = 0
+        self.is_open = True
+
+
+class Spool:
+    """Bytes are added at the end, or to a section that was reserved earlier."""
+
+    def __init__(self, spill: Spill, memory_limit_bytes: int = MEMORY_BYTES) -> None:
+        self._spill = spill
+        self._limit_bytes = memory_limit_bytes
+        self._sections = deque([Section()])
+        #: The size of everything in it, and of the blocks in memory.
+        self.size_bytes = self.memory_bytes = 0
+        self.peak_bytes = 0
+
+    def add(self, piece: bytes, section: Section | None = None) -> None:
+        """Append a piece; `take` never splits one."""
+        section = section or self._sections[-1]
+        size = len(piece)
+        section.loose.append(piece)
+        section.loose_bytes += size
+        section.size_bytes += size
+        self.size_bytes += size
+        if section.loose_bytes >= _BLOCK_BYTES:
+            self._join(section)
+
+    def _join(self, section: Section, *, may_spill: bool = True) -> None:
+        block = b"".join(section.loose)
+        section.loose, section.loose_bytes = [], 0
+        is_full = may_spill and self.memory_bytes + len(block) > self._limit_bytes
+        if block and is_full and (read := self._spill(block)):
+            section.blocks.append(read)
+        elif block:
+            section.blocks.append(block)
+            self.memory_bytes += len(block)
+            self.peak_bytes = max(self.peak_bytes, self.memory_bytes)
+
+    def reserve(self) -> Section:
+        """A section at the present end. Nothing after it can be taken until it is closed."""
+        self.close(self._sections[-1])
+        self._sections += Section(), Section()
+        return self._sections[-2]
+
+    def close(self, section: Section) -> None:
+        """Add no more to a section."""
+        self._join(section)
+        section.is_open = False
+
+    def clear(self) -> None:
+        """Drop everything."""
+        self._sections = deque([Section()])
+        self.size_bytes = self.memory_bytes = 0
+
+    def has_ready(self, size_bytes: int) -> bool:
+        """Whether at least this much can be taken."""
+        for section in self._sections:
+            size_bytes -= section.size_bytes
+            if size_bytes <= 0 or section.is_open:
+                break
+        return size_bytes <= 0
+
+    def take(self) -> bytes:
+        """The first block; empty if none is ready. Raises OSError."""
+        sections = self._sections
+        while not (sections[0].size_bytes or sections[0].is_open):
+            sections.popleft()
+        section = sections[0]
+        if not section.blocks:
+            self._join(section, may_spill=False)
+        block = section.blocks.popleft() if section.blocks else b""
+        if isinstance(block, bytes):
+            self.memory_bytes -= len(block)
+        else:
+            block = block()
+        section.size_bytes -= len(block)
+        self.size_bytes -= len(block)
+        return block

@@ -1,0 +1,52 @@
+"""The change to a new increment at the start of a rewrite, with as little waiting as possible.
+
+The old increment must be on disk before the manifest names the new one. Otherwise, a power failure
+could lose the end of the former, but not the start of the latter. So a thread syncs what there is,
+and prepares the files. The main thread only syncs what was written meanwhile, and renames.
+"""
+
+import os
+
+from ...formats.manifest import Manifest
+from ..system.disk import Disk
+from .snapshots import write_file
+
+
+class NewIncrement:
+    """An increment, and the manifest that names it. All methods but `close` raise OSError."""
+
+    def __init__(self, disk: Disk, directory: str, manifest: Manifest, old: int) -> None:
+        self._disk, self._directory = disk, directory
+        self.manifest = manifest.copy()
+        self.name = self.manifest.begin_increment()
+        self._temporary = os.path.join(directory, f"temp-{manifest.file_name}")
+        self._old = os.dup(old)
+        self._new: int | None = None
+
+    def prepare(self) -> None:
+        """Do the slow part; this runs in a thread."""
+        disk = self._disk
+        flags = os.O_WRONLY | os.O_CREAT | os.O_APPEND | os.O_TRUNC
+        disk.sync(self._old)
+        self._new = disk.open(os.path.join(self._directory, self.name), flags)
+        write_file(disk, self._temporary, [self.manifest.encode()], syncs_in_portions=False)
+        # After a power failure, the manifest must not name files that don't exist.
+        disk.sync_directory(self._directory)
+        # The first call took long, so much has been written since.
+        disk.sync(self._old)
+
+    def install(self) -> int:
+        """Replace the manifest; returns the descriptor. The caller must sync the directory."""
+        assert self._new is not None
+        self._disk.sync(self._old)
+        self._disk.rename(self._temporary, os.path.join(self._directory, self.manifest.file_name))
+        descriptor, self._new = self._new, None
+        return descriptor
+
+    def close(self) -> None:
+        """Delete the files, unless they were installed."""
+        os.close(self._old)
+        if self._new is not None:
+            os.close(self._new)
+            self._disk.discard(os.path.join(self._directory, self.name))
+            self._disk.discard(self._temporary)

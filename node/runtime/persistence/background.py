@@ -1,0 +1,185 @@
+"""Snapshots in the background. As in Redis, there is at most one at a time.
+
+The loop encodes the data between requests (`persistence/snapshot.py`). A thread writes the bytes to
+a temporary file, syncs it, and installs it; it never touches the data.
+"""
+
+import os
+import threading
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from attrs import define
+
+from ...formats.rdb.layout import Layout
+from ...machine import Machine
+from ...persistence.snapshot import Snapshot
+from ...persistence.status import RunKind
+from ..system.disk import Disk
+from ..system.threads import ReaderRegistry, Threads
+from .snapshots import FileWriter
+from .spill import SpillFiles
+
+#: The size of one write, and how many of them the thread may be behind.
+BATCH_BYTES: Final = 256 * 1024
+_BATCHES_MAX: Final = 4
+
+
+class StoppedError(Exception):
+    """A snapshot was no longer needed, which is no failure."""
+
+
+#: Called exactly once: with None after a success, else with the reason.
+OnEnd = Callable[[BaseException | None], None]
+
+
+@define(eq=False)
+class _Run:
+    on_end: OnEnd
+    snapshot: Snapshot | None = None
+    file: FileWriter | None = None
+    batches: int = 0
+    #: These two change only under the lock.
+    is_over: bool = False
+    is_installed: bool = False
+
+
+class BackgroundSaver:
+    """Starts snapshots, and handles their end."""
+
+    def __init__(self, machine: Machine, plane: ReaderRegistry, disk: Disk) -> None:
+        self._machine, self._disk = machine, disk
+        self._thread: Threads | None = Threads(plane, "save", 1)
+        self._run: _Run | None = None
+        #: Held by the thread while it installs a file.
+        self.lock = threading.Lock()
+        machine.snapshots.connect(SpillFiles(machine, disk, self.close_later))
+
+    def begin(self, kind: RunKind, on_end: OnEnd, *, feeds_replicas: bool = False) -> None:
+        """Begin a run; continue with `write`, `stream` or `prepare`."""
+        assert self._run is None
+        self._run = _Run(on_end)
+        self._machine.persistence.begin_run(kind, feeds_replicas=feeds_replicas)
+
+    def prepare(self, job: Callable[[], object], then: Callable[[], None]) -> None:
+        """Run a job in the thread, under the lock, and then continue the run. Both may raise."""
+        run = self._run
+        assert run is not None
+
+        def work() -> None:
+            with self.lock:
+                if not run.is_over:
+                    job()
+
+        self._submit(run, work, then)
+
+    def stream(self, layout: Layout, on_step: Callable[[], None]) -> Snapshot:
+        """Take the snapshot now. The caller takes its bytes, and calls `end`."""
+        run = self._run
+        assert run is not None
+        run.snapshot = self._machine.snapshots.begin(layout, on_step)
+        self._machine.persistence.watch(run.snapshot)
+        return run.snapshot
+
+    def write(
+        self, layout: Layout, path: str, install: Callable[[str], None], *, syncs_in_portions: bool
+    ) -> None:
+        """Take the snapshot now, and write it to a temporary file.
+
+        When that is on disk, the thread calls `install` with its path.
+        """
+        run = self._run
+        assert run is not None
+        # CONFIG SET dir must not hide the file from us.
+        path = os.path.abspath(path)
+        try:
+            run.file = FileWriter(self._disk, path, syncs_in_portions=syncs_in_portions)
+        except OSError as failure:
+            # Like any other failure, this is not known when the command replies.
+            self._submit(run, tuple, partial(self.end, failure))
+            return
+        self.stream(layout, partial(self._pass_on, run, install))
+
+    def _pass_on(self, run: _Run, install: Callable[[str], None]) -> None:
+        """Give the thread what has been encoded."""
+        snapshot, file = run.snapshot, run.file
+        if run.is_over or snapshot is None or file is None:
+            return
+        while run.batches < _BATCHES_MAX and (batch := snapshot.take_batch(BATCH_BYTES)):
+            run.batches += 1
+            self._submit(run, partial(file.write, batch), partial(self._on_written, run, install))
+        if snapshot.failure is not None:
+            self.end(snapshot.failure)
+        elif snapshot.is_complete and not run.batches:
+            self._submit(run, partial(self._install, run, file, install), self.end)
+
+    def _on_written(self, run: _Run, install: Callable[[str], None]) -> None:
+        run.batches -= 1
+        self._pass_on(run, install)
+        self._machine.snapshots.wake()
+
+    def _install(self, run: _Run, file: FileWriter, install: Callable[[str], None]) -> None:
+        file.sync()
+        with self.lock:
+            if not run.is_over:
+                install(file.path)
+                run.is_installed = True
+
+    def _submit(self, run: _Run, job: Callable[[], object], then: Callable[[], None]) -> None:
+        def work() -> None:
+            if not run.is_over:
+                job()
+
+        def done(_: object, failure: BaseException | None) -> None:
+            if run is not self._run:
+                return
+            try:
+                if failure is None:
+                    then()
+            except OSError as error:
+                failure = error
+            if failure is not None:
+                self.end(failure)
+
+        assert self._thread is not None
+        self._thread.begin(work, done)
+
+    def end(self, failure: BaseException | None = None) -> None:
+        """End the run, if there is one. Afterwards, its file is either installed or deleted."""
+        run, self._run = self._run, None
+        if run is None:
+            return
+        with self.lock:
+            run.is_over = True
+        if run.snapshot is not None and not run.snapshot.is_complete:
+            run.snapshot.abort()
+            self._machine.snapshots.wake()
+        if run.file is not None:
+            if not run.is_installed:
+                self._disk.discard(run.file.path)
+            self.close_later(run.file.descriptor)
+        run.on_end(None if run.is_installed else failure)
+
+    def stop(self) -> None:
+        """End the run, because it is no longer needed."""
+        self.end(StoppedError())
+
+    def close_later(self, descriptor: int) -> None:
+        """Close a file after the thread's other jobs; freeing a deleted one takes long."""
+        if self._thread is None:
+            os.close(descriptor)
+        else:
+            self._thread.begin(partial(os.close, descriptor), lambda *_: None)
+
+    def close(self) -> None:
+        """Stop the run and the thread."""
+        self.stop()
+        thread, self._thread = self._thread, None
+        if thread is not None:
+            thread.close(waits=True)
+
+
+def reason_of(failure: BaseException) -> str:
+    """The text for the log."""
+    return (failure.strerror if isinstance(failure, OSError) else None) or repr(failure)

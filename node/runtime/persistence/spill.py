@@ -1,0 +1,72 @@
+"""Temporary files for what a slow reader has yet to get: old values, or the replication stream.
+
+They have no names, so they vanish with the process, and nobody syncs them.
+"""
+
+import os
+import weakref
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+from ...machine import Machine
+from ..system.disk import Disk
+from .snapshots import temporary_spill_path
+
+#: A file is deleted when all of it has been read, so a long queue needs several.
+_FILE_BYTES: Final = 64 * 1024 * 1024
+_WARN_EVERY_MS: Final = 30_000
+
+
+class _File:
+    def __init__(self, descriptor: int) -> None:
+        self.descriptor = descriptor
+        self.size_bytes = 0
+
+    def read(self, start: int, size_bytes: int) -> bytes:
+        block = b""
+        while len(block) < size_bytes:
+            if not (more := os.pread(self.descriptor, size_bytes - len(block), start + len(block))):
+                raise OSError(0, "a temporary file has been truncated")
+            block += more
+        return block
+
+
+class SpillFiles:
+    """The `Spill` of a server. `close` gets the descriptor of a file that is no longer needed."""
+
+    def __init__(self, machine: Machine, disk: Disk, close: Callable[[int], None]) -> None:
+        self._machine, self._disk, self._close = machine, disk, close
+        #: Only the functions that read its blocks keep it alive.
+        self._current: Callable[[], _File | None] = lambda: None
+        self._warned_ms = 0
+
+    def __call__(self, block: bytes) -> Callable[[], bytes] | None:
+        file = self._current()
+        try:
+            if file is None or file.size_bytes >= _FILE_BYTES:
+                file = self._create()
+            self._disk.write_all(file.descriptor, block)
+        except OSError as failure:
+            self._current = lambda: None
+            self._warn(failure)
+            return None
+        file.size_bytes += len(block)
+        return partial(file.read, file.size_bytes - len(block), len(block))
+
+    def _create(self) -> _File:
+        path = temporary_spill_path(self._machine.config.dbfilename, os.getpid())
+        file = _File(self._disk.create(path, 0o600))
+        weakref.finalize(file, self._close, file.descriptor)
+        self._disk.unlink(path)
+        self._current = weakref.ref(file)
+        return file
+
+    def _warn(self, failure: OSError) -> None:
+        now_ms = self._machine.clock.now_ms
+        if abs(now_ms - self._warned_ms) > _WARN_EVERY_MS:
+            self._warned_ms = now_ms
+            self._machine.log.warning(
+                f"Cannot write a temporary file: {failure.strerror}. What waits for a snapshot or "
+                "a new replica stays in memory, beyond maxmemory, until there is room in `dir`."
+            )

@@ -1,0 +1,149 @@
+"""Snapshots beside clients: large values, slow readers, failures. The model is in `tests/fuzz`."""
+
+from collections.abc import Callable, Iterator
+from itertools import count
+from random import Random
+from typing import Self
+
+import pytest
+
+from clustrio.node.data.digest import data_digest
+from clustrio.node.data.module_types import SavedParts, Value
+from clustrio.node.dispatch.kernel import Kernel
+from clustrio.node.formats.rdb import (
+    KeyspaceSink,
+    RdbLayout,
+    ReadOptions,
+    SnapshotFacts,
+    SnapshotReader,
+)
+from clustrio.node.persistence.snapshot import AHEAD_BYTES, Snapshot
+from clustrio.node.persistence.spool import MEMORY_BYTES, Spool
+
+from ..harness import MemoryNode, decode_replies, unobserved_node
+
+_WORDS = [b"%0100d" % number for number in range(3000)]
+
+
+@pytest.fixture
+def node() -> MemoryNode:
+    """Its requests take the fast way, which leaves out the gate."""
+    return unobserved_node()
+
+
+def begin(node: MemoryNode, *, compress: bool = True) -> Snapshot:
+    return node.machine.snapshots.begin(RdbLayout(SnapshotFacts(), compress=compress), tuple)
+
+
+def digest_of(snapshot: Snapshot) -> bytes:
+    """Complete a snapshot, and load it."""
+    keyspace = MemoryNode().machine.keyspace
+    reader = SnapshotReader(ReadOptions(), KeyspaceSink(keyspace, now_ms=0, drop_expired=False))
+    while not snapshot.is_complete:
+        assert snapshot.failure is None
+        snapshot.step()
+        reader.feed(snapshot.take())
+    reader.finish()
+    return data_digest(keyspace)
+
+
+@pytest.mark.parametrize("name", ["RPUSH", "SADD", "HSET"])
+def test_only_the_client_that_changes_a_large_value_waits(node: MemoryNode, name: str) -> None:
+    node.call(name, "large", *_WORDS)
+    before, writer = data_digest(node.machine.keyspace), node.connect()
+    snapshot = begin(node)
+    assert writer.send([name, "large", "a", "b"], ["PING"]) == []
+    assert node.send(["SET", "other", 1], ["EXISTS", "large"]) == ["OK", 1]
+    steps = 0
+    while writer.session.wait is not None:
+        steps += snapshot.step()
+    assert steps > 2
+    assert decode_replies(node.machine.proceed(writer.session))[1] == "PONG"
+    assert digest_of(snapshot) == before
+
+
+def test_a_client_waits_no_longer_for_a_snapshot_that_is_aborted(node: MemoryNode) -> None:
+    node.call("RPUSH", "large", *_WORDS)
+    snapshot = begin(node)
+    assert node.send(["LPOP", "large"]) == []
+    snapshot.abort()
+    assert decode_replies(node.machine.proceed(node.session)) == [_WORDS[0]]
+
+
+def test_a_script_cannot_wait_and_its_pause_is_recorded(
+    node: MemoryNode, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    node.call("CONFIG", "SET", "latency-monitor-threshold", 1)
+    node.call("RPUSH", "large", *_WORDS)
+    before = data_digest(node.machine.keyspace)
+    snapshot = begin(node)
+    monkeypatch.setattr(node.machine.parts[Kernel], "timer", count(step=1_000_000).__next__)
+    assert node.call("EVAL", "return redis.call('LPOP', KEYS[1])", 1, "large") == _WORDS[0]
+    assert node.call("LATENCY", "HISTORY", "snapshot-value")
+    assert digest_of(snapshot) == before
+
+
+@pytest.mark.parametrize("text", [bytes(400_000), Random(1).randbytes(400_000)], ids=["0", "any"])
+def test_a_long_string_is_compressed_in_parts(node: MemoryNode, text: bytes) -> None:
+    node.send(["SET", "kept", text], ["SET", "edited", text], ["APPEND", "edited", "x"])
+    before = data_digest(node.machine.keyspace)
+    snapshot = begin(node)
+    node.send(["DEL", "kept"], ["MULTI"], ["SETRANGE", "edited", 300_000, "new"], ["EXEC"])
+    assert snapshot.spool.size_bytes < (len(text) + 1000 if any(text) else 10_000)
+    assert digest_of(snapshot) == before
+
+
+def test_old_values_wait_for_a_slow_reader_outside_of_memory(node: MemoryNode) -> None:
+    node.machine.snapshots.connect(lambda block: lambda: block)
+    for number in range(600):
+        node.call("SET", number, b"%010000d" % number)
+    before = data_digest(node.machine.keyspace)
+    snapshot = begin(node, compress=False)
+    while snapshot.step():
+        pass
+    assert AHEAD_BYTES <= snapshot.spool.size_bytes < AHEAD_BYTES + 100_000
+    node.call("DEL", *range(600))
+    assert snapshot.spool.size_bytes > 6_000_000
+    assert snapshot.spool.peak_bytes <= MEMORY_BYTES
+    assert digest_of(snapshot) == before
+
+
+class Unsavable(Value, name="unsavable"):
+    def save(self) -> Iterator[int]:
+        raise ValueError("a bug")
+
+    @classmethod
+    def load(cls, parts: SavedParts, version: int) -> Self:
+        return cls()
+
+    def estimate_bytes(self, samples: int) -> int:
+        return 100
+
+
+@pytest.mark.parametrize("is_deleted", [False, True])
+def test_a_value_that_cannot_be_saved_fails_only_the_snapshot(
+    node: MemoryNode, is_deleted: bool
+) -> None:
+    node.call("MSET", *range(200))
+    node.session.db.set(b"odd", Unsavable())
+    snapshot = begin(node)
+    if is_deleted:
+        assert node.call("DEL", "odd") == 1
+    node.tick()
+    assert isinstance(snapshot.failure, ValueError)
+    assert not snapshot.is_complete
+    node.call("DEL", "odd")
+    assert digest_of(begin(node)) == data_digest(node.machine.keyspace)
+
+
+def test_a_block_that_cannot_be_spilled_stays_in_its_place() -> None:
+    answers = iter([True, False, True])
+
+    def spill(block: bytes) -> Callable[[], bytes] | None:
+        return (lambda: block) if next(answers) else None
+
+    spool, blocks = Spool(spill, 0), [bytes([number]) * 70_000 for number in range(3)]
+    for block in blocks:
+        spool.add(block)
+    assert spool.memory_bytes == 70_000
+    assert [spool.take() for _ in range(4)] == [*blocks, b""]
