@@ -4,7 +4,7 @@ Each trial stops a primary of a small cluster (kill -9 or SIGSTOP) and polls all
 measures the time to the first PFAIL, until all nodes know of the FAIL, until all report the cluster
 as down, and, with replicas, until the first write to a lost slot is acknowledged, all nodes know
 the new owner, and all report the cluster as up. Both kinds of clusters take turns, so that a busy
-machine affects both.
+machine affects both. `cluster-suspect-on-refusal` is off here; `crash.py` measures it.
 """
 
 import argparse

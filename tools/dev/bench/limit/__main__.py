@@ -76,7 +76,7 @@ def _tell(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
-def _servers(names: Sequence[str]) -> Servers:
+def servers_of(names: Sequence[str]) -> Servers:
     servers: dict[str, Sequence[str]] = {}
     for name in names:
         if name == "clustrio":
@@ -163,7 +163,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.list:
         print("\n".join(row.name for row in rows))
         return 0
-    servers = _servers(options.server or ("redis", "valkey", "clustrio"))
+    servers = servers_of(options.server or ("redis", "valkey", "clustrio"))
     if not rows or not servers:
         _tell("nothing to measure: --list shows the rows")
         return 1

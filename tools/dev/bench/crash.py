@@ -1,0 +1,196 @@
+"""`python -m clustrio.tools.dev.bench.crash`: how long writes pause after `kill -9` of a primary.
+
+Each trial has its own cluster of three shards with a replica each, with default settings. It is
+healthy for 20 s, gets full load from redis-benchmark, and loses a primary. Several clusters wait
+side by side, but only one is under load at a time.
+
+`--calm` checks the opposite: no failover under full load beside busy processes, nor after a SIGSTOP
+that is shorter than the node timeout. The exit code is 1 if there was one.
+"""
+
+import argparse
+import json
+import shutil
+import statistics
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from concurrent.futures import Future, ThreadPoolExecutor, wait
+from contextlib import ExitStack, contextmanager
+from typing import Final
+
+from ...common.wire import CallError
+from ...local.cluster import LocalCluster
+from ...local.errors import LocalClusterError
+from ...local.node import Node
+from .failover import key_of, render, takes_writes
+from .limit.__main__ import servers_of
+
+#: The default of all servers.
+TIMEOUT_S: Final = 15
+HEALTHY_S: Final = 20
+_LOAD_S: Final = 1.0
+_SPIN: Final = "import time\nend = time.monotonic() + {}\nwhile time.monotonic() < end: pass"
+
+
+def _tell(text: str) -> None:
+    print(text, file=sys.stderr, flush=True)
+
+
+def _cluster(command: Sequence[str] | None) -> LocalCluster:
+    # As an option, the timeout is not adapted to a busy machine.
+    options = {"cluster-node-timeout": str(TIMEOUT_S * 1000)}
+    return LocalCluster(
+        mode="processes",
+        server=command,
+        relayed=False,
+        presets=False,
+        node_timeout_ms=TIMEOUT_S * 1000,
+        options=options,
+    )
+
+
+@contextmanager
+def _running(commands: Sequence[Sequence[str]]) -> Iterator[None]:
+    """Run programs until the end of the block."""
+    with ExitStack() as stack:
+        for words in commands:
+            process = subprocess.Popen(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+            stack.callback(process.wait)
+            stack.callback(process.kill)
+        yield
+
+
+def _load(cluster: LocalCluster) -> list[list[str]]:
+    """The commands that write to all primaries as fast as these can."""
+    words = ["redis-benchmark", "-c", "10", "-r", "10000", "-n", "1000000000"]
+    return [
+        [*words, "-p", str(node.port), "SET", f"{{{key_of(node)}}}:__rand_int__", "value"]
+        for node in cluster.nodes[:3]
+    ]
+
+
+def _written(node: Node) -> int:
+    return int(node.info("replication")["master_repl_offset"])
+
+
+def _first_write_s(heir: Node, key: str, killed_s: float) -> float:
+    while not takes_writes(heir, key):
+        passed_s = time.perf_counter() - killed_s
+        if passed_s > 10 * TIMEOUT_S:
+            raise LocalClusterError(f"{heir} has not taken over after {passed_s:.0f} s")
+        time.sleep(0.002 if passed_s < _LOAD_S else 0.02)
+    return time.perf_counter() - killed_s
+
+
+def _kill(cluster: LocalCluster, shard: int, pool: ThreadPoolExecutor) -> Future[float]:
+    """Kill a primary under load; the future has the seconds until the next write to its slots."""
+    victim, heir = cluster.nodes[shard], cluster.nodes[shard + 3]
+    key, before = key_of(victim), _written(victim)
+    with _running(_load(cluster)):
+        deadline_s = time.monotonic() + TIMEOUT_S
+        while _written(victim) < before + 10_000:
+            if time.monotonic() > deadline_s:
+                raise LocalClusterError("redis-benchmark does not write")
+            time.sleep(0.05)
+        time.sleep(_LOAD_S)
+        pause = pool.submit(_first_write_s, heir, key, time.perf_counter())
+        victim.kill()
+        wait([pause], _LOAD_S)
+    return pause
+
+
+def measure(command: Sequence[str] | None, count: int) -> list[float]:
+    """One kill in each of some clusters that run side by side."""
+    with ExitStack() as stack, ThreadPoolExecutor(count) as pool:
+        clusters = [_cluster(command) for _ in range(count)]
+        for cluster in clusters:
+            stack.callback(cluster.close)
+        list(pool.map(LocalCluster.start, clusters))
+        time.sleep(HEALTHY_S)
+        pauses = [_kill(cluster, number % 3, pool) for number, cluster in enumerate(clusters)]
+        return [pause.result() for pause in pauses]
+
+
+def _compare(options: argparse.Namespace) -> int:
+    kills, names = options.kills, options.server or ("clustrio", "redis", "valkey")
+    found: dict[str, list[float]] = {}
+    for name, command in servers_of(names).items():
+        seen = found[name] = []
+        while len(seen) < kills:
+            _tell(f"{name}: {len(seen)} of {kills} kills")
+            count = min(options.side_by_side, kills - len(seen))
+            seen += measure(None if name == "clustrio" else command, count)
+    if options.json:
+        print(json.dumps({name: [round(s, 3) for s in seen] for name, seen in found.items()}))
+        return 0
+    rows = [
+        (name, str(len(seen)), f"{statistics.median(seen):.2f} s", f"{max(seen):.2f} s")
+        for name, seen in found.items()
+    ]
+    print("From kill -9 of a primary to the next write to its slots.\n")
+    print(render([("server", "kills", "median", "worst"), *rows], is_markdown=options.markdown))
+    return 0
+
+
+def _stay_calm(options: argparse.Namespace) -> int:
+    seconds, stopped_s = options.seconds, TIMEOUT_S - 1
+    busy = [[sys.executable, "-c", _SPIN.format(seconds + 4 * TIMEOUT_S)]] * options.busy
+    with _cluster(None) as cluster, _running([*_load(cluster), *busy]):
+        first, ends_s = cluster.nodes[0], time.monotonic() + seconds
+        epoch = int(first.cluster_info()["cluster_current_epoch"])
+        while (left_s := ends_s - time.monotonic()) > 0:
+            _tell(f"{left_s:.0f} s of load are left")
+            time.sleep(min(30, left_s))
+        _tell(f"stopping a primary for {stopped_s} s")
+        first.pause()
+        time.sleep(stopped_s)
+        first.resume()
+        time.sleep(3)
+        epochs = [int(node.cluster_info()["cluster_current_epoch"]) for node in cluster.nodes]
+        elections = max(epochs) - epoch
+        written = min(map(_written, cluster.nodes[:3]))
+        refusals = sum(node.log().count("refuses connections") for node in cluster.nodes)
+    if written < 10_000:
+        raise LocalClusterError("redis-benchmark did not write")
+    found = {"elections": elections, "early_suspicions": refusals, "bytes_per_primary": written}
+    lines = "\n".join(f"{name.replace('_', ' ')}: {value:,}" for name, value in found.items())
+    print(json.dumps(found) if options.json else lines)
+    return int(bool(elections or refusals))
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(
+        prog="python -m clustrio.tools.dev.bench.crash", description=__doc__
+    )
+    add = parser.add_argument
+    add("--server", action="append", help="clustrio, redis, valkey or a command (default: all 3)")
+    add("--kills", type=int, default=20, help="for each server (default: 20)")
+    add(
+        "--side-by-side", type=int, default=10, metavar="N", help="clusters at a time (default: 10)"
+    )
+    add("--calm", action="store_true", help="check that there is no failover without a crash")
+    add("--seconds", type=int, default=600, help="of load, with --calm (default: 600)")
+    add("--busy", type=int, default=20, help="busy processes, with --calm (default: 20)")
+    add("--quick", action="store_true", help="5 kills of Clustrio, or 10 s without busy processes")
+    add("--markdown", action="store_true", help="print a table for a README")
+    add("--json", action="store_true", help="print all figures as JSON")
+    if parser.parse_args(arguments).quick:
+        parser.set_defaults(kills=5, seconds=10, busy=0)
+    options = parser.parse_args(arguments)
+    if options.quick and not options.server:
+        options.server = ["clustrio"]
+    if min(options.kills, options.side_by_side) < 1:
+        parser.error("--kills and --side-by-side must be at least 1")
+    if shutil.which("redis-benchmark") is None:
+        parser.error("the load comes from redis-benchmark: install it (Debian: redis-tools)")
+    try:
+        return _stay_calm(options) if options.calm else _compare(options)
+    except (LocalClusterError, CallError) as failure:
+        _tell(str(failure))
+        return 1
+
+
+if __name__ == "__main__":
+    sys.exit(main())
