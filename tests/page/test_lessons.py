@@ -21,7 +21,7 @@ from clustrio.tools.laboratory.page.lessons import LESSONS, measure, story_of
         # What was not copied yet is lost; what a replica confirmed is not.
         ("replicas", (1, 10), (0, 0)),
         # The timeout and less than a tenth of a second.
-        ("failover", (1.0, 1.1), (5.0, 5.1)),
+        ("failover", (5.0, 6.3), (0.0, 0.2)),
         ("split", (30, 80), (0, 0)),
         # What the primary accepted without its replicas.
         ("durable", (5, 8), (0, 0)),

@@ -20,7 +20,7 @@ pytestmark = [
 
 #: A failover in slow motion, on a busy machine.
 SLOW_S = 150.0
-IN_ORDER = ["You killed node 1", "suspect", "agree", "asks for votes", "vote", "wins", "answered"]
+IN_ORDER = ["You killed node 1", "refuses", "agree", "asks for votes", "vote", "wins", "answered"]
 
 #: The colour of the arc of slot 0.
 OF_FIRST_SLOTS = "document.querySelector('.arcs path[stroke^=\"var(--c\"]').getAttribute('stroke')"
@@ -29,7 +29,11 @@ OF_FIRST_SLOTS = "document.querySelector('.arcs path[stroke^=\"var(--c\"]').getA
 @pytest.fixture(scope="module")
 def control() -> Iterator[ControlPort]:
     cluster = LocalCluster(
-        mode="processes", direct_clients=True, reports=True, node_timeout_ms=2000
+        mode="processes",
+        direct_clients=True,
+        reports=True,
+        node_timeout_ms=2000,
+        options={"cluster-suspect-on-refusal": "auto"},
     )
     with cluster, ControlPort(cluster) as control:
         yield control

@@ -34,6 +34,16 @@ def test_a_killed_primary_is_replaced_by_its_copy() -> None:
     assert kinds(playground.take_events())[-1] == "ready"
 
 
+@pytest.mark.parametrize(("fault", "refuses"), [("kill", True), ("pause", False), ("cut", False)])
+def test_only_a_crash_is_noticed_before_the_timeout(fault: str, refuses: bool) -> None:
+    playground = Playground(seed=7)
+    playground.act(fault, 1, {})
+    playground.run(3000)
+    first = next(event for event in playground.take_events() if event["what"] == "suspected")
+    assert first.get("refuses", False) == refuses
+    assert (float(str(first["t"])) < 1000) == refuses
+
+
 @pytest.mark.parametrize(("size", "replicas"), [(3, 0), (6, 1), (9, 2), (20, 1)])
 def test_clusters_of_all_sizes_come_to_rest(size: int, replicas: int) -> None:
     playground = Playground(3, size, replicas)
@@ -81,9 +91,9 @@ def test_a_link_gives_the_same_run_to_the_last_event() -> None:
 
 
 def test_an_action_in_the_past_forks_the_run() -> None:
-    played = session([1000, "kill", 1, {}])
+    played = session([1000, "pause", 1, {}])
     first = json.loads(played.run(9000))
-    answer = json.loads(played.act(2000, "heal", 1, "{}"))
+    answer = json.loads(played.act(1800, "heal", 1, "{}"))
     assert answer["after"] < len(first)
     rest = answer["events"] + json.loads(played.run(9000))
     assert "healed" in kinds(rest)

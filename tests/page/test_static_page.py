@@ -46,7 +46,7 @@ def browser(address: str) -> Iterator[Browser]:
 
 def test_a_link_holds_the_whole_run(browser: Browser) -> None:
     browser.wait("document.querySelector('#headline').textContent.includes('answered again')")
-    assert browser.text("#advice").startswith("Node 4 took over from node 1 after 1.")
+    assert browser.text("#advice").startswith("Node 4 took over from node 1 after 0.")
     story = browser.texts(".tale li")
     assert story[0].startswith("0 sYou killed node 1.")
     # What happens next changes the run, and the link.
@@ -56,7 +56,7 @@ def test_a_link_holds_the_whole_run(browser: Browser) -> None:
     browser.wait("location.hash.includes('heal.1@')")
     # Back in time, the node is down again.
     browser.evaluate(
-        "(() => { const seek = document.querySelector('#seek'); seek.value = 700;"
+        "(() => { const seek = document.querySelector('#seek'); seek.value = 510;"
         "seek.dispatchEvent(new Event('input')); })()"
     )
     assert browser.text("#headline").startswith("Node 1 is dead.")
@@ -87,7 +87,7 @@ def test_a_lesson_measures_its_number_on_demand(browser: Browser) -> None:
     browser.click("#learn")
     browser.click("[data-lesson='3']")
     browser.click("[data-choice='0']")
-    browser.wait("document.querySelector('#lessons .number').textContent.startsWith('1.')")
+    browser.wait("document.querySelector('#lessons .number').textContent.startsWith('6.')")
     # This one runs the code that throws keys away in a node.
     browser.click("[data-lesson='']")
     browser.click("[data-lesson='6']")

@@ -81,10 +81,8 @@ def _delayed(cluster: Cluster, settings: Mapping[str, Mapping[str, str]]) -> Ite
     slowest = tuple(name for name, timeout in timeouts.items() if timeout == longest)
     steps = f"clustrio cluster set-timeout {slowest[0]} {min(longest, _SUGGESTED_MS)}"
     if longest >= _SLOW_MS:
-        text = (
-            f"when a primary fails, its keys are unavailable for {longest / 1000:g} s or longer, "
-        )
-        text += "because cluster-node-timeout is that long"
+        text = f"when a primary falls silent, its keys are unavailable for {longest / 1000:g} s "
+        text += "or longer, because cluster-node-timeout is that long"
         yield Problem("slow-failover", text, slowest, way_out=steps)
     elif len(set(timeouts.values())) > 1:
         text = f"cluster-node-timeout is {longest} ms on {', '.join(slowest)}, and shorter on "

@@ -46,6 +46,8 @@ class _Node:
     fault: str | None = None
     silent_since: float | None = None
     suspected_by: set[int] = Factory(set)
+    #: Whether the suspicion that is about to be reported comes from a refused connection.
+    was_refused: bool = False
     is_failed: bool = False
     is_copying: bool = False
     has_stepped_down: bool = False
@@ -233,8 +235,13 @@ class Chronicle:
     def _subject(self, fields: Fields, name: str = "node_id") -> _Node | None:
         return self._nodes.get(self._numbers.get(str(fields[name]), 0))
 
+    def _refuses(self, t: float, by: _Node, fields: Fields) -> list[Event]:
+        by.was_refused = True
+        return []
+
     def _suspected(self, t: float, by: _Node, fields: Fields) -> list[Event]:
         node = self._subject(fields)
+        was_refused, by.was_refused = by.was_refused, False
         if node is None or not by.slots or by.number in node.suspected_by or by.fault == "cut":
             # An isolated node suspects all others; the event `stepped` covers that.
             return []
@@ -242,9 +249,11 @@ class Chronicle:
         if node.is_failed:
             return []
         if node.silent_since is None:
-            node.silent_since = t - self.timeout_ms
+            node.silent_since = t if was_refused else t - self.timeout_ms
         count, needed = len(node.suspected_by), self._needed()
         events = [_event(t, "suspected", n=node.number, by=by.number, count=count, needed=needed)]
+        if was_refused:
+            events[0]["refuses"] = True
         able = [voter for voter in self._voters() if voter.answers and voter is not node]
         if len(able) < needed and count >= len(able) and not node.is_stuck:
             node.is_stuck = True
@@ -394,6 +403,7 @@ def _slots_event(t: float, source: _Node | None, target: _Node, slots: SlotSet, 
 
 #: The events of a gossip core that affect the story.
 _METHODS: Final = {
+    "NodeRefuses": Chronicle._refuses,
     "NodeSuspected": Chronicle._suspected,
     "NodeRecovered": Chronicle._recovered,
     "NodeFailed": Chronicle._failed,

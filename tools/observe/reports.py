@@ -22,6 +22,7 @@ from ...gossip.messages import slots_text
 
 #: Events that change what people see; most others occur with every heartbeat.
 REPORTED: Final = (
+    events.NodeRefuses,
     events.NodeSuspected,
     events.NodeRecovered,
     events.NodeFailed,

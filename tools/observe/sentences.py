@@ -47,6 +47,12 @@ def _template(text: str) -> Callable[[Event], str]:
     return lambda event: text.format_map(event)
 
 
+def _suspected(event: Event) -> str:
+    why = ", whose port refuses connections" if event.get("refuses") else ""
+    counts = f"{event['count']} of {event['needed']} needed agree"
+    return f"node {event['by']} suspects node {event['n']}{why} ({counts})"
+
+
 _SENTENCES: Final[Mapping[str, Callable[[Event], str]]] = {
     "fault": lambda event: _FAULTS[str(event["fault"])].format_map(event),
     "healed": _template("node {n} is back"),
@@ -56,7 +62,7 @@ _SENTENCES: Final[Mapping[str, Callable[[Event], str]]] = {
     "scripted": _template("the next {times} replies for the key {key} will be {reply}"),
     "trouble": _template("{text}"),
     "ready": _template("node {n} has all the data again"),
-    "suspected": _template("node {by} suspects node {n} ({count} of {needed} needed agree)"),
+    "suspected": _suspected,
     "stuck": _template("node {n} cannot be replaced: only {voters} of {of} primaries can vote"),
     "failed": _template("a majority agrees that node {n} has failed"),
     "orphaned": _template("node {n} has no replica that could take over: {slots} slots are lost"),

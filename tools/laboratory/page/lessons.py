@@ -125,10 +125,11 @@ def _lost_by_split(*, waits: bool) -> int:
 # ---- failover ------------------------------------------------------------------------------------
 
 
-def _failover_s(timeout_ms: int) -> float:
-    """Seconds from a crash until all keys are available again."""
-    playground = Playground(timeout_ms=timeout_ms)
-    playground.act("kill", 1, {})
+def _failover_s(fault: str) -> float:
+    """Seconds from the fault of a primary until all keys are available again."""
+    playground = Playground(timeout_ms=5_000)
+    playground.run(500)
+    playground.act(fault, 1, {})
     while True:
         playground.run(playground.now + 100)
         for event in playground.take_events():
@@ -277,7 +278,7 @@ LESSONS: Final[Mapping[str, tuple[Callable[[], float], Callable[[], float]]]] = 
     "slots": (_moved_by_remainder, _moved_by_slots),
     "moved": (lambda: _sent_twice(remembers=False), lambda: _sent_twice(remembers=True)),
     "replicas": (lambda: _lost_by_crash(waits=False), lambda: _lost_by_crash(waits=True)),
-    "failover": (lambda: _failover_s(1_000), lambda: _failover_s(5_000)),
+    "failover": (lambda: _failover_s("pause"), lambda: _failover_s("kill")),
     "split": (lambda: _lost_by_split(waits=False), lambda: _lost_by_split(waits=True)),
     "durable": (lambda: Duel(is_durable=False).lost, lambda: Duel(is_durable=True).lost),
     "eviction": (

@@ -55,7 +55,7 @@ def options_of(seed: int, size: int, replicas: int, timeout_ms: int) -> RunOptio
         replication_lag_ms=10,
         full_sync_ms=600,
         faults=(),
-        suspect_on_refusal=False,
+        suspect_on_refusal=True,
         mixed_count=0,
         awaited_count=0,
     )

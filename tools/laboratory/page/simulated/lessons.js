@@ -53,13 +53,13 @@ const LESSONS = [
   },
   {
     name: 'failover',
-    title: 'Failover',
-    question: 'A primary dies. How long are its keys unavailable?',
+    title: 'Crash or silence',
+    question: 'A primary fails, and the node timeout is 5 seconds. How long are its keys unavailable?',
     unit: 'until all keys are available again',
     format: seconds,
     buttons: [
-      ['Timeout of 1 second', 'One second to be sure, and less than a tenth of a second to vote.', cluster(kill)],
-      ['Timeout of 5 seconds', 'Nearly all of it is the timeout. A longer one raises fewer false alarms about slow nodes.', cluster(kill, { timeout: 5000 })],
+      ['It freezes', 'A silent node may just be slow, so the others wait for the whole timeout after their next ping. A shorter one would raise false alarms.', cluster([[500, 'pause', 1, {}]], { timeout: 5000 })],
+      ['It crashes', 'Its machine closes its connections and refuses new ones. The process is gone, so nobody waits. The vote is the same.', cluster(kill, { timeout: 5000 })],
     ],
   },
   {

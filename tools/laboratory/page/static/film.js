@@ -5,7 +5,7 @@
 // evenly.
 
 // How long each decision stays on the screen.
-const REST_MS = { suspected: 1800, failed: 2200, asks: 2600, vote: 2300, elected: 2800, stepped: 1500, stuck: 1500 };
+const REST_MS = { fault: 1800, suspected: 1800, failed: 2200, asks: 2600, vote: 2300, elected: 2800, stepped: 1500, stuck: 1500 };
 // The last decision is shown until so long after it.
 const AFTER_MS = 120;
 // Decisions at the same moment are shown one after the other, as if there had been this between them.
@@ -16,6 +16,8 @@ const PAUSE_MS = 1500;
 const RESTS_MAX = 16;
 
 export function isStep(event) {
+  // A crash is noticed within a tenth of a second, too soon to see what happened.
+  if (event.what === 'fault') return event.fault === 'kill';
   if (event.what === 'suspected' || event.what === 'vote') return event.count === 1 || event.count === event.needed;
   return event.what in REST_MS;
 }

@@ -93,7 +93,8 @@ const CHANGES = {
     for (const other of s.all.values()) other.stuck = false;
   },
   suspected(s, e, x) {
-    x.since ??= e.t - s.timeout;
+    x.refuses = Boolean(e.refuses);
+    x.since ??= e.refuses ? e.t : e.t - s.timeout;
     if (!x.doubts.some(doubt => doubt.by === e.by)) x.doubts.push({ by: e.by, t: e.t });
     x.needed = e.needed;
   },
@@ -134,8 +135,10 @@ function tell(s, e, tale) {
   const line = tale && wordsFor(s, e);
   if (!line) return;
   const id = line.join ?? e.seq;
-  if ((s.asked.get(e.what) ?? id) !== id) delete line.ask;
-  else if (line.ask) s.asked.set(e.what, id);
+  // Each question is asked once, and a refusal raises another one than silence.
+  const topic = e.refuses ? 'refuses' : e.what;
+  if ((s.asked.get(topic) ?? id) !== id) delete line.ask;
+  else if (line.ask) s.asked.set(topic, id);
   const old = line.join && tale.lines.find(other => other.join === line.join);
   if (old) Object.assign(old, line);
   else tale.lines.push({ t: e.t, id: `${e.seq}`, ...line });

@@ -1,7 +1,7 @@
 // The one line that matters at 3 a.m.: the state, what to do next, and the button for it.
 
 import { copiesOf, isSilent, serves, slotsOf, unserved } from './nodes.js';
-import { FAULTS, HEARD, escape, first, lately, many, nodes, num, ofKeys, sec, sorted } from './words.js';
+import { FAULTS, HEARD, escape, evidence, first, many, nodes, num, ofKeys, sec, sorted } from './words.js';
 
 // A single request may fail on any day.
 const UNWELL_MIN = 3;
@@ -18,8 +18,8 @@ function decision(s, x, candidate) {
     return [votes.length > 1 ? `Node ${by} votes for it, too.` : `Node ${by} votes for node ${candidate.n}.`, `It needs ${many(needed - votes.length, 'more vote')}.`];
   }
   const [count, by] = [x.doubts.length, x.doubts.at(-1).by];
-  if (x.failed) return [`They agree: node ${x.n} has failed.`, 'Until another node takes over, all requests are refused.'];
-  if (count === 1) return [`Node ${by} doubts that node ${x.n} is alive.`, `It has been silent for ${lately(s)}. One opinion is not enough.`];
+  if (x.failed) return [`They agree: node ${x.n} has failed.`, x.refuses ? 'The other primaries go on serving their keys.' : 'Until another node takes over, all requests are refused.'];
+  if (count === 1) return [`Node ${by} doubts that node ${x.n} is alive.`, `${evidence(s, x)} One opinion is not enough.`];
   return [`Node ${by} has its doubts, too.`, `${primaries(count)} suspect node ${x.n}; ${x.needed} must agree.`];
 }
 

@@ -32,6 +32,9 @@ export const ofKeys = slots => (share(slots) === 'all' ? 'all keys' : `${share(s
 
 export const lately = s => (s.timeout === 1000 ? 'a second' : `${Math.round(s.timeout / 100) / 10}\u00a0seconds`);
 
+// Why a node is suspected.
+export const evidence = (s, x) => (x.refuses ? 'Its port refuses connections.' : `It has been silent for ${lately(s)}.`);
+
 export const FAULTS = {
   kill: { verb: 'killed', state: 'killed', undo: 'Restart #', back: 'You restarted node #.' },
   pause: {
@@ -74,11 +77,21 @@ const WORDS = {
   healed: (s, e) => ({ text: FAULTS[e.fault].back.replace('#', e.n) }),
   suspected(s, e) {
     const doubts = sorted(s.all.get(e.n).doubts.map(doubt => doubt.by));
-    return {
+    const line = {
       join: `doubt${e.n}`,
-      text: `${first(nodes(doubts))} suspect${doubts.length > 1 ? '' : 's'} that node ${e.n} has failed. It has been silent for ${lately(s)}.`,
+      text: `${first(nodes(doubts))} suspect${doubts.length > 1 ? '' : 's'} that node ${e.n} has failed. ${evidence(s, e)}`,
+    };
+    if (e.refuses) {
+      return {
+        ...line,
+        ask: 'Why so soon?',
+        why: `When a process dies, its machine closes its connections and refuses new ones, so there is nothing to wait for. Freeze a node to see the difference: it is only silent, and gets ${lately(s)} to answer.`,
+      };
+    }
+    return {
+      ...line,
       ask: `Why wait ${lately(s)}?`,
-      why: 'A slow node is not a dead node. The node timeout sets how long to wait. A shorter one finds failures sooner, but raises more false alarms about slow nodes.',
+      why: 'A silent node may just be slow. The node timeout sets how long to wait. A shorter one finds failures sooner, but raises more false alarms. Only a port that refuses connections shows that a process is gone.',
     };
   },
   cleared: (s, e) => (e.left ? null : { join: `clear${e.n}`, text: `All primaries hear from node ${e.n} again.` }),
