@@ -23,7 +23,7 @@
 
 from typing import Final
 
-from . import events, failure, open_slots, reasons
+from . import events, failure, open_slots, promises, reasons
 from .attempts import end_election, timeout_ms
 from .epochs import greatest, spend_vote
 from .messages import FailoverAuthAck, FailoverAuthRequest, MessageFlag, NodeFlag
@@ -75,7 +75,7 @@ def on_tick(turn: GossipTurn) -> None:
         return
     if election.epoch is None:
         _update_ranks(turn, election, primary)
-        if turn.now >= election.starts_at:
+        if turn.now >= election.starts_at and not _is_bound(turn, primary):
             _ask_for_votes(turn, election, primary)
     elif len(election.votes) >= max(election.quorum, state.quorum):
         _win(turn, election)
@@ -219,6 +219,17 @@ def _update_ranks(turn: GossipTurn, election: Election, primary: Node) -> None:
 # ---- asking and counting -------------------------------------------------------------------------
 
 
+def _is_forced(turn: GossipTurn, primary: Node) -> bool:
+    return turn.state.manual is not None or primary.lacks_data
+
+
+def _is_bound(turn: GossipTurn, primary: Node) -> bool:
+    """Where replicas vote, a candidate votes for itself, and a promise forbids that vote, too."""
+    if not turn.state.is_voter(turn.state.myself) or _is_forced(turn, primary):
+        return False
+    return promises.is_bound(turn, primary.mask)
+
+
 def _ask_for_votes(turn: GossipTurn, election: Election, primary: Node) -> None:
     state = turn.state
     state.current_epoch = greatest(turn) + 1
@@ -229,9 +240,9 @@ def _ask_for_votes(turn: GossipTurn, election: Election, primary: Node) -> None:
     spend_vote(turn, election.epoch)
     if state.is_voter(state.myself):
         election.votes.add(state.myself.node_id)
+        promises.note_vote(turn, primary.mask)
     turn.save(sync=True)
-    is_forced = state.manual is not None or primary.lacks_data
-    flags = MessageFlag.FORCEACK if is_forced else MessageFlag.NONE
+    flags = MessageFlag.FORCEACK if _is_forced(turn, primary) else MessageFlag.NONE
     if primary.is_found_failed:
         failure.announce(turn, primary)
     turn.broadcast(FailoverAuthRequest(turn.header(flags)))

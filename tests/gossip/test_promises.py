@@ -245,3 +245,16 @@ def test_in_a_big_cluster_the_routine_pings_carry_the_question(
     world, sim = in_minority()
     world.heal()
     assert opened_after(world, sim) <= T // 4 + 200
+
+
+def test_a_replica_that_has_promised_does_not_vote_for_itself() -> None:
+    world = World().cluster(1, 2, node_timeout_ms=2_000, replicas_vote=True)
+    world.kill("A")
+    world.start("A")
+    world.run_until(lambda: world.sims["A"].core.state.is_ok)
+    replica = world.sims["B"]
+    assert replica.sees("A").promised_at is not None
+    # What was said of A before comes only now.
+    replica.hear("C", messages.Fail(world.sims["C"].header(), id_of("A")))
+    world.run(1_500)
+    assert not world.events(events.VotesAsked, "B")
