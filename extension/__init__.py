@@ -11,7 +11,7 @@
         return call("HINCRBY", key, item, -count)
 
 A node loads a file with the directive `extension shop.py`. The page "Your first command" of the
-documentation begins here; `node/extensions/README.md` has all the details.
+documentation begins here; `docs/pages/guides/extensions.md` has all the details.
 """
 
 from ..node.core import float_of as parse_float

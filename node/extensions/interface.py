@@ -1,6 +1,6 @@
 """`@command`, and what a running function can ask and tell its node.
 
-`clustrio.extension` exports this and the rest of the interface, and `README.md` describes it.
+`clustrio.extension` exports this and the rest of the interface, and the guide describes it.
 """
 
 from collections.abc import Callable

@@ -1,4 +1,4 @@
-"""The examples of the README, as a user would load them, in a node with and without replicas."""
+"""The examples of the guide, as a user would load them, in a node with and without replicas."""
 
 import re
 from pathlib import Path
@@ -11,18 +11,18 @@ from clustrio.node.extensions.loading import run_source
 
 from ..harness import Failure, MemoryNode
 
-_README = Path(clustrio.__file__).parent / "node" / "extensions" / "README.md"
+_GUIDE = Path(clustrio.__file__).parent / "docs/pages/guides/extensions.md"
 
 
 @pytest.fixture(scope="module", autouse=True)
 def _examples() -> None:
-    shop, seen, *_ = re.findall(r"```python\n(.*?)```", _README.read_text(), re.DOTALL)
+    shop, seen, *_ = re.findall(r"```python\n(.*?)```", _GUIDE.read_text(), re.DOTALL)
     run_source("shop", "shop.py", shop)
     run_source("seen", "seen.py", seen)
 
 
-def test_the_readme_describes_every_public_name() -> None:
-    prose = re.sub(r"```.*?```", "", _README.read_text(), flags=re.DOTALL)
+def test_the_guide_describes_every_public_name() -> None:
+    prose = re.sub(r"```.*?```", "", _GUIDE.read_text(), flags=re.DOTALL)
     # A name counts if a piece of code begins with it, so not as an argument or attribute.
     start = re.compile(r"(?:@|raise |(?:\w+ = )?yield )?(\w*)")
     described = {start.findall(code)[0] for code in re.findall(r"`([^`]+)`", prose)}

@@ -28,9 +28,9 @@ from ...support.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.postgres]
 
-README = (Path(clustrio.__file__).parent / "node" / "sources" / "README.md").read_text()
-LOAD, SAVE, FORGET, _ = re.findall(r"```python\n(.*?)```", README, re.DOTALL)
-(NOTE_CHANGES,) = re.findall(r"```sql\n(.*?)```", README, re.DOTALL)
+GUIDE = (Path(clustrio.__file__).parent / "docs/pages/guides/sources.md").read_text()
+LOAD, SAVE, FORGET, _ = re.findall(r"```python\n(.*?)```", GUIDE, re.DOTALL)
+(NOTE_CHANGES,) = re.findall(r"```sql\n(.*?)```", GUIDE, re.DOTALL)
 ANN = b'{"name": "Ann", "email": "ann@example.org"}'
 #: Each row that is read and each statement that writes take a number from a sequence.
 TABLES = """

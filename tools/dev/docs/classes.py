@@ -24,7 +24,7 @@ _PAGES: Final = {
 _EXTENSIONS: Final = """# What extensions can use
 
 All that `clustrio.extension` offers. [Your first command](../learn/first-command.md) is the place
-to begin, and [the guide](../node/extensions/README.md) shows how the parts fit together."""
+to begin, and [the guide](../guides/extensions.md) shows how the parts fit together."""
 #: How a docstring says that extensions must not call a method.
 _INTERNAL: Final = "Only for this package"
 #: Extensions get objects of these classes, and never create any.
