@@ -18,7 +18,7 @@ from .kinds import (
     memory,
     string,
 )
-from .special_kinds import ReplicaOfKind
+from .special_kinds import ReplicaOfKind, SecretsKind
 
 _IMMUTABLE: Final = Trait.IMMUTABLE
 _BACKLOG_MIN_BYTES: Final = 16 * 1024
@@ -280,6 +280,13 @@ class ClusterDirectives(Declarations):
         "With cluster-durable, let the primary answer reads alone while no other node can be "
         "elected. `no` asks a majority each time; use it if clocks may run 10 % too slow. (Not "
         "available in Redis.)",
+    )
+    cluster_secret = Directive(
+        SecretsKind(),
+        (),
+        "Only nodes with this secret can use the cluster bus. Of several, the first signs and all "
+        'are accepted; "" stands for none. It does not encrypt. (Not available in Redis.)',
+        Trait.SENSITIVE | Trait.HIDDEN,
     )
     cluster_share_keyspace_events = boolean(
         False,

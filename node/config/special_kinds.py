@@ -19,6 +19,8 @@ _EVENT_LETTERS: Final = "Ag$lshzxeKEtmdnocaSTIV"
 _EVENT_CLASSES: Final = "g$lshzxetda"
 #: Classes that `A` does not contain.
 _RARE_CLASSES: Final = "noc"
+_SECRET_CHARS_MIN: Final = 16
+_SECRET: Final = re.compile(rf"[!#-&(-\[\]-~]{{{_SECRET_CHARS_MIN},}}")
 _NUMBER: Final = re.compile(
     r"[+-]?(?:[0-9]+\.?[0-9]*(?:e[+-]?[0-9]+)?|\.[0-9]+(?:e[+-]?[0-9]+)?|inf|infinity)",
     re.IGNORECASE,
@@ -169,6 +171,37 @@ class BindKind(Kind[tuple[str, ...]]):
         if value == default:
             return []
         return [RewriteLine(self.text(value) or '""', forced=True)]
+
+
+class SecretsKind(Kind[tuple[str, ...]]):
+    """Secrets; an empty one, written as two quotes, stands for none."""
+
+    takes_many_words = True
+    hint = f'words of at least {_SECRET_CHARS_MIN} characters, or ""'
+
+    def parse(self, words: Sequence[str], current: tuple[str, ...]) -> tuple[str, ...]:
+        """A surplus space in CONFIG SET is an empty word, too, but must not let everybody in."""
+        return self.parse_in_file([word for word in words if word] or [""], current, True)
+
+    def parse_in_file(
+        self, words: Sequence[str], current: tuple[str, ...], is_first: bool
+    ) -> tuple[str, ...]:
+        """Read the secrets. The words of a phrase are too short to pass for several secrets."""
+        secrets = tuple("" if word == '""' else word for word in words)
+        if not secrets or not all(_SECRET.fullmatch(secret) for secret in secrets if secret):
+            raise RefusedError(
+                f"a secret needs at least {_SECRET_CHARS_MIN} ASCII characters, without spaces, "
+                "quotes or backslashes; 'openssl rand -hex 32' makes one"
+            )
+        return secrets if any(secrets) else ()
+
+    def text(self, value: tuple[str, ...]) -> str:
+        """The secrets in a row."""
+        return " ".join(secret or '""' for secret in value)
+
+    def file_text(self, value: tuple[str, ...]) -> str:
+        """The same, but never empty."""
+        return self.text(value) or '""'
 
 
 class KeyspaceEventsKind(Kind[frozenset[str]]):

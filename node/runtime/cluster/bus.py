@@ -3,7 +3,8 @@
 Each link has one trio task that reads and one that writes. The gossip core opens links and sends
 packets through `Bus.link` and `Bus.send`, and receives packets as inputs. A peer that doesn't read
 is disconnected at `cluster-link-sendbuf-limit`. An unknown peer gets little memory until it has
-identified itself.
+identified itself. With `cluster-secret`, no byte passes between a peer and the core before the peer
+has proved that it knows the secret (`bus_secret`).
 """
 
 import os
@@ -18,6 +19,7 @@ from ....gossip.frame import NEED_DATA, FrameLimits, FrameReader
 from ....gossip.messages import BadPacket, Message
 from ....gossip.nodes_conf import StoredCluster
 from ....gossip.outputs import Connect, LinkOrder, Send
+from ....gossip.signing import MAGIC, SignatureError, Signer, accepts, signs
 from ....gossip.wire import decode_untrusted, encode
 from ...cluster.cluster import Cluster
 from ...machine import Machine
@@ -26,6 +28,7 @@ from ..system.clock import set_clock
 from ..system.log import RedisLog
 from ..system.nodes_file import NodesFile
 from ..system.tls import TlsContexts, wrap_incoming, wrap_outgoing
+from .bus_secret import ONLY_PEER_HAS_SECRET, Greeter
 
 _CHUNK_BYTES: Final = 64 * 1024
 #: The maximum number of links from peers that have not identified themselves as members. A new one
@@ -37,6 +40,8 @@ _STRANGER_OUTGOING_BYTES_MAX: Final = 256 * 1024
 _SAVE_AGAIN_S: Final = 1.0
 #: How long the system may search for the address of a host.
 _LOOK_UP_MAX_S: Final = 10.0
+#: A peer must prove its secret within the node timeout, or this time if that is longer.
+_GREETING_MIN_S: Final = 5.0
 
 
 class BusLink:
@@ -54,6 +59,9 @@ class BusLink:
         self.direct: trio.socket.SocketType | None = None
         #: Whether the writing task is sending.
         self.is_sending = False
+        #: The direction and the peer's address, for the log.
+        self.name = ""
+        self.signer: Signer | None = None
 
 
 class Bus:
@@ -71,6 +79,8 @@ class Bus:
         #: Orders from the time before the bus was running.
         self._early: list[LinkOrder] = []
         self._last_encoded: tuple[Message | None, bytes] = (None, b"")
+        self._greeter = Greeter(machine.config, log)
+        machine.config.on_change("cluster-secret", self._apply_secrets)
         self.over_limit_count = 0
         #: Returns the current TLS contexts, or None without encryption.
         self.tls_contexts: Callable[[], TlsContexts | None] = _no_contexts
@@ -132,6 +142,8 @@ class Bus:
         if self._last_encoded[0] is not order.message:
             self._last_encoded = (order.message, encode(order.message))
         data = self._last_encoded[1]
+        if link.signer is not None:
+            data = link.signer.sign(data)
         limit = self._machine.config.cluster_link_sendbuf_limit
         if self._is_unidentified(link):
             limit = min(limit or _STRANGER_OUTGOING_BYTES_MAX, _STRANGER_OUTGOING_BYTES_MAX)
@@ -201,12 +213,27 @@ class Bus:
         then(ip)
         self.after_input()
 
+    def _apply_secrets(self) -> None:
+        """Give the links the new secrets. Those that must begin or cease to sign are replaced."""
+        secrets = self._machine.config.cluster_secret
+        if "" in secrets:
+            self._log.warning('cluster-secret contains "": the bus still accepts all peers.')
+        for link in self._links.values():
+            is_signed = link.signer is not None
+            if not accepts(secrets, is_signed) or (
+                link.link_id > 0 and is_signed != signs(secrets)
+            ):
+                link.scope.cancel()
+            elif link.signer is not None:
+                link.signer.use(secrets)
+
     # --- running -----------------------------------------------------------------------------
 
     async def run(self, listeners: list[socket.socket]) -> None:
         """Serve the bus until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
+            self._apply_secrets()
             early, self._early = self._early, []
             for order in early:
                 self.link(order)
@@ -261,8 +288,13 @@ class Bus:
                     self._log.verbose(f"Error accepting cluster node connection: {failure}")
                     self._links.pop(link.link_id, None)
                     return
+                link.name = f"from {peer_ip}"
+                start = await self._authenticate(link, secured)
+                if start is None:
+                    self._links.pop(link.link_id, None)
+                    return
                 self._tell(inputs.LinkAccepted(link.link_id, peer_ip, local_ip))
-                await self._serve(link, stream, secured)
+                await self._serve(link, stream, secured, start)
         self._on_end(inputs.LinkClosed(link.link_id))
 
     async def _run_outbound(self, link: BusLink, order: Connect) -> None:
@@ -284,9 +316,32 @@ class Bus:
                 end = inputs.LinkClosed(link.link_id)
                 async with stream:
                     local_ip = plain_ip(stream.socket.getsockname()[0])
+                    link.name = f"to {order.ip}:{order.cport}"
+                    # The core's packets wait for the peer's proof. So a peer that is slow, or has
+                    # another secret, is like any that accepts a link and doesn't answer.
                     self._tell(inputs.LinkEstablished(link.link_id, local_ip))
-                    await self._serve(link, stream, secured)
+                    if await self._authenticate(link, secured) is not None:
+                        await self._serve(link, stream, secured)
         self._on_end(end)
+
+    async def _authenticate(self, link: BusLink, stream: trio.abc.Stream) -> bytes | None:
+        """Check the peer's secret, if any; returns the bytes read ahead, or None to hang up."""
+        config, is_outbound = self._machine.config, link.link_id > 0
+        if not (signs(config.cluster_secret) if is_outbound else config.cluster_secret):
+            return b""
+        with trio.move_on_after(max(config.cluster_node_timeout / 1000, _GREETING_MIN_S)):
+            try:
+                found = await (self._greeter.greet if is_outbound else self._greeter.answer)(stream)
+            except SignatureError as failure:
+                self._greeter.complain(link.name, str(failure))
+                return None
+            if isinstance(found, bytes):
+                return found
+            link.signer = found
+            link.outgoing[:] = map(found.sign, link.outgoing)
+            link.outgoing_bytes = sum(map(len, link.outgoing))
+            return b""
+        return None
 
     def _on_end(self, end: inputs.LinkFailed | inputs.LinkClosed) -> None:
         """Handle the end of a connection, and notify the gossip core unless it closed the link."""
@@ -294,11 +349,15 @@ class Bus:
             self._tell(end)
 
     async def _serve(
-        self, link: BusLink, transport: trio.SocketStream, stream: trio.abc.Stream
+        self,
+        link: BusLink,
+        transport: trio.SocketStream,
+        stream: trio.abc.Stream,
+        start: bytes = b"",
     ) -> None:
         """Read and write until either end disconnects. No error of a peer leaves this method.
 
-        `stream` is `transport` itself, or a TLS stream on top of it.
+        `stream` is `transport` itself, or a TLS stream on top of it. `start` has been read from it.
         """
         transport.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         link.reader = FrameReader(self._limits(link))
@@ -307,7 +366,9 @@ class Bus:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._write, link, stream, nursery.cancel_scope)
             try:
-                await self._read(link, stream)
+                await self._read(link, stream, start)
+            except SignatureError as failure:
+                self._greeter.complain(link.name, str(failure))
             except Exception as failure:
                 self._log.exception("Serving a cluster link failed", failure)
             nursery.cancel_scope.cancel()
@@ -328,16 +389,18 @@ class Bus:
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             scope.cancel()
 
-    async def _read(self, link: BusLink, stream: trio.abc.Stream) -> None:
+    async def _read(self, link: BusLink, stream: trio.abc.Stream, start: bytes) -> None:
         reader = link.reader
         assert reader is not None
         while True:
             try:
-                data = bytes(await stream.receive_some(_CHUNK_BYTES))
+                data, start = start or bytes(await stream.receive_some(_CHUNK_BYTES)), b""
             except (trio.BrokenResourceError, trio.ClosedResourceError):
                 return
             if not data:
                 return
+            if link.signer is not None and not (data := link.signer.check(data)):
+                continue
             self._tell(inputs.DataSeen(link.link_id))
             try:
                 reader.feed(data)
@@ -347,6 +410,8 @@ class Bus:
                         return
             except BadPacket as bad:
                 self._log.verbose(f"Bad packet on the cluster bus: {bad.reason}")
+                if data.startswith(MAGIC):
+                    self._greeter.complain(link.name, ONLY_PEER_HAS_SECRET)
                 return
             reader.limits = self._limits(link)
 

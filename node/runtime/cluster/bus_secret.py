@@ -1,0 +1,96 @@
+"""The start of a bus link with `cluster-secret`; `gossip/signing.py` describes the protocol.
+
+Until a peer has proved that it knows the secret, at most 40 of its bytes are read, and it gets
+nothing but a random number and, if this node has connected, the proof.
+"""
+
+import os
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from ....gossip import limits
+from ....gossip.signing import MAGIC, NONCE_BYTES, PROOF_BYTES, SignatureError, Signer, accepts
+from ...config import Config
+from ..system.log import RedisLog
+
+#: Within this time, no complaint is repeated, and there are at most `_COMPLAINTS_MAX`.
+_QUIET_S: Final = 60.0
+_COMPLAINTS_MAX: Final = 10
+_NO_SECRET: Final = "it has no cluster-secret (Redis and Valkey have none)"
+ONLY_PEER_HAS_SECRET: Final = "it has a cluster-secret, and this node has none"
+
+
+class Greeter:
+    """Exchanges greetings and proofs, and tells the log why a peer stays outside."""
+
+    def __init__(self, config: Config, log: RedisLog) -> None:
+        self._config = config
+        self._log = log
+        self._complaints: set[str] = set()
+        self._quiet_until_s = float("-inf")
+
+    async def greet(self, stream: trio.abc.Stream) -> Signer:
+        """Begin a link that this node has opened; raises SignatureError."""
+        nonce = os.urandom(NONCE_BYTES)
+        hung_up = f"it hung up, probably because {_NO_SECRET}"
+        greeting = await _exchange(stream, MAGIC + nonce, len(MAGIC) + NONCE_BYTES, hung_up)
+        if not greeting.startswith(MAGIC):
+            raise SignatureError("it is no cluster node")
+        signer = self._renewed(Signer(nonce, greeting[len(MAGIC) :], is_outbound=True))
+        hung_up = "it hung up, probably because it has another cluster-secret"
+        proof = await _exchange(stream, signer.sign(b""), PROOF_BYTES, hung_up)
+        self._renewed(signer).check_proof(proof)
+        return signer
+
+    async def answer(self, stream: trio.abc.Stream) -> Signer | bytes:
+        """Begin a link that a peer has opened; raises SignatureError.
+
+        If the link is accepted without a secret, the result is what has been read from it.
+        """
+        start = await _exchange(stream, b"", len(MAGIC))
+        if start == limits.SIGNATURE:
+            if accepts(self._config.cluster_secret, is_signed=False):
+                return start
+            raise SignatureError(_NO_SECRET)
+        if start != MAGIC:
+            raise SignatureError("it is no cluster node")
+        nonce = os.urandom(NONCE_BYTES)
+        signer = Signer(nonce, await _exchange(stream, b"", NONCE_BYTES), is_outbound=False)
+        proof = await _exchange(stream, MAGIC + nonce, PROOF_BYTES)
+        self._renewed(signer).check_proof(proof)
+        await _exchange(stream, signer.sign(b""), 0)
+        return self._renewed(signer)
+
+    def _renewed(self, signer: Signer) -> Signer:
+        """Apply the present secrets, which may have changed during any wait."""
+        if not accepts(self._config.cluster_secret, is_signed=True):
+            raise SignatureError(ONLY_PEER_HAS_SECRET)
+        signer.use(self._config.cluster_secret)
+        return signer
+
+    def complain(self, peer: str, reason: str) -> None:
+        """Log why a link is closed. Peers try again and again, and must not fill the log."""
+        if not reason:
+            return
+        if trio.current_time() >= self._quiet_until_s:
+            self._quiet_until_s = trio.current_time() + _QUIET_S
+            self._complaints.clear()
+        text = f"Closing the cluster bus link {peer}: {reason}."
+        if text not in self._complaints and len(self._complaints) < _COMPLAINTS_MAX:
+            self._complaints.add(text)
+            self._log.warning(text)
+
+
+async def _exchange(stream: trio.abc.Stream, data: bytes, count: int, hung_up: str = "") -> bytes:
+    """Send `data`, and read exactly `count` bytes. `hung_up` is the complaint if the link ends."""
+    received = b""
+    with suppress(trio.BrokenResourceError):
+        if data:
+            await stream.send_all(data)
+        while len(received) < count and (more := await stream.receive_some(count - len(received))):
+            received += more
+    if len(received) < count:
+        raise SignatureError(hung_up)
+    return received

@@ -1,0 +1,133 @@
+"""`cluster-secret` between real nodes."""
+
+import socket
+from contextlib import suppress
+
+import pytest
+
+from clustrio.gossip.signing import MAGIC, NONCE_BYTES, PROOF_BYTES
+from clustrio.node.config import Config
+from clustrio.node.config.syntax import ConfigFileError
+from clustrio.tools.local.cluster import THREADS, LocalCluster
+from clustrio.tools.local.meeting import running
+from clustrio.tools.local.node import Node
+
+from ..node.harness import MemoryNode
+from ..support.waiting import wait_for
+
+OLD, NEW = "the-secret-of-yesterday", "the-secret-of-today"
+#: No node is suspected for its silence.
+PATIENT_MS = 120_000
+
+
+def hears(listener: Node, speaker: Node, message: bytes = b"hello") -> None:
+    """Wait until a message has crossed the bus."""
+    with socket.create_connection((listener.host, listener.port), timeout=60) as subscriber:
+        subscriber.sendall(b"SUBSCRIBE news\r\n")
+        received = subscriber.recv(100)
+        subscriber.settimeout(0.02)
+
+        def has_arrived() -> bool:
+            nonlocal received
+            speaker.call("PUBLISH", "news", message)
+            with suppress(TimeoutError):
+                while message not in received:
+                    received += subscriber.recv(1 << 20)
+            return message in received
+
+        wait_for(has_arrived)
+
+
+def answer_to(node: Node, data: bytes) -> bytes:
+    """All that the bus sends to a stranger before it hangs up."""
+    received = b""
+    with socket.create_connection((node.host, node.own_line().bus_port), 60) as stranger:
+        stranger.sendall(data)
+        with suppress(ConnectionResetError):
+            while more := stranger.recv(100):
+                received += more
+    return received
+
+
+def test_the_directive() -> None:
+    node = MemoryNode(slowlog_log_slower_than="0")
+    config = node.machine.config
+    for text, secrets in {f'"" {NEW}': ("", NEW), f"{NEW}  ": (NEW,), '""': (), "": ()}.items():
+        assert node.call("CONFIG", "SET", "cluster-secret", text) == "OK"
+        assert config.cluster_secret == secrets
+        assert NEW not in repr((node.call("SLOWLOG", "GET"), node.call("CONFIG", "GET", "*")))
+        restarted = Config()
+        restarted.load(config.rewrite(""))
+        assert restarted.cluster_secret == secrets
+    for wrong in ("short", '"a phrase of several short words"', f'"{NEW}\'"', ""):
+        with pytest.raises(ConfigFileError, match="at least 16"):
+            Config().load(f"cluster-secret {wrong}")
+
+
+@pytest.mark.slow
+def test_three_rounds_introduce_change_and_remove_it() -> None:
+    options = {"cluster-suspect-on-refusal": "yes"}
+    with LocalCluster(
+        2, 0, mode=THREADS, node_timeout_ms=PATIENT_MS, relayed=False, options=options
+    ) as cluster:
+        first, second = cluster.nodes
+        for old, new in (('""', OLD), (OLD, NEW), (NEW, '""')):
+            for secrets in (f"{old} {new}", f"{new} {old}", new):
+                for node in cluster.nodes:
+                    node.call("CONFIG", "SET", "cluster-secret", secrets)
+                    hears(first, second)
+                    hears(second, first)
+                    assert first.is_ok()
+                    assert second.is_ok()
+            hears(first, second, b"long" * 50_000)
+        assert "Closing the cluster bus link" not in first.log() + second.log()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    ("secret", "reason"),
+    [
+        (OLD, "it has another cluster-secret"),
+        ("", "it has no cluster-secret"),
+        pytest.param(None, "it has no cluster-secret", marks=pytest.mark.redis_server),
+    ],
+)
+def test_others_stay_outside(secret: str | None, reason: str) -> None:
+    redis = int(secret is None)
+    with running(clustrio=2 - redis, redis=redis, formed=False, timeout_ms=PATIENT_MS) as nodes:
+        member, stranger = nodes
+        member.call("CONFIG", "SET", "cluster-secret", NEW)
+        if secret:
+            stranger.call("CONFIG", "SET", "cluster-secret", secret)
+        for node, other in (nodes, nodes[::-1]):
+            node.call("CLUSTER", "MEET", other.host, other.port, other.own_line().bus_port)
+        wait_for(lambda: member.log().count(reason) == 2)
+        assert member.node_id not in stranger.lines()
+        assert stranger.node_id not in member.lines()
+        assert member.cluster_info()["cluster_stats_messages_received"] == "0"
+        if secret == "":
+            wait_for(lambda: "this node has none" in stranger.log())
+        for _ in range(10):
+            assert answer_to(member, b"RCmb" + bytes(3000)) == b""
+            assert answer_to(member, b"GET / HTTP/1.1\r\n") == b""
+            greeting = answer_to(member, MAGIC + bytes(NONCE_BYTES) + b"\xff" * PROOF_BYTES)
+            assert len(greeting) == len(MAGIC) + NONCE_BYTES
+        assert member.log().count("Closing the cluster bus link") == 4
+        assert NEW not in member.log()
+
+
+@pytest.mark.slow
+def test_only_a_crash_is_a_refusal() -> None:
+    options = {"cluster-secret": NEW, "cluster-suspect-on-refusal": "yes"}
+    with LocalCluster(4, 0, node_timeout_ms=PATIENT_MS, relayed=False, options=options) as cluster:
+        first, _, estranged, crashed = cluster.nodes
+        estranged_id, crashed_id = estranged.node_id, crashed.node_id
+        estranged.call("CONFIG", "SET", "cluster-secret", OLD)
+        estranged.call("PUBLISH", "news", "signed with another secret")
+        first.call("PUBLISH", "news", "signed with the right one")
+        wait_for(lambda: "probably because it has another cluster-secret" in first.log())
+        assert not first.lines()[estranged_id].flags & {"fail", "fail?"}
+        estranged.call("CONFIG", "SET", "cluster-secret", NEW)
+        hears(estranged, first)
+        crashed.kill()
+        wait_for(lambda: first.lines()[crashed_id].flags & {"fail", "fail?"})
