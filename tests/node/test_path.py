@@ -1,4 +1,4 @@
-"""The path of a request, as node/README.md has it, is the one that requests take."""
+"""The path of a request, as its page has it, is the one that requests take."""
 
 import re
 import socket
@@ -17,6 +17,7 @@ from clustrio.node.runtime.clients.dataplane import DataPlane
 from ..support.raw import encode_command
 from .harness import MemoryNode
 
+PAGE = Path(__file__).parents[2] / "node/core/loop/README.md"
 NODE = Path(__file__).parents[2] / "node"
 
 
@@ -74,17 +75,13 @@ def test_the_readme_lists_the_path(name: str) -> None:
         f"{file}: {', '.join(function for _, function in functions)}\n"
         for file, functions in groupby(steps, key=lambda step: step[0])
     )
-    listed = re.search(
-        rf"<!-- path: {name} -->\n```text\n(.*?)```", (NODE / "README.md").read_text(), re.DOTALL
-    )
+    listed = re.search(rf"<!-- path: {name} -->\n```text\n(.*?)```", PAGE.read_text(), re.DOTALL)
     assert listed is not None
     assert path == listed[1]
 
 
 def test_the_readme_names_functions_of_the_core() -> None:
-    listed = re.search(
-        r"<!-- core: GET -->\n```text\n(.*?)```", (NODE / "README.md").read_text(), re.DOTALL
-    )
+    listed = re.search(r"<!-- core: GET -->\n```text\n(.*?)```", PAGE.read_text(), re.DOTALL)
     assert listed is not None
     core = "".join(path.read_text() for path in (NODE / "core").rglob("*.p[yx][xi]"))
     for name in re.findall(r"^ *(\w+)", listed[1], re.MULTILINE):
