@@ -48,6 +48,7 @@ from .features.eviction import Eviction
 from .features.hot_key_tracking import HotKeyTracking
 from .features.leases import Leases
 from .features.maintenance import Maintenance
+from .features.miss_ratio import MissRatio
 from .features.monitors import Monitors
 from .features.notifications import Notifications
 from .features.output_limits import OutputLimits
@@ -140,6 +141,7 @@ class Machine:
         add(make(ResidentMemory))
         self.ticks += [
             memory.on_tick,
+            add(make(MissRatio)).on_tick,
             add(make(HotKeyTracking)).on_tick,
             add(make(BlockedClients)).on_tick,
             add(make(Leases)).on_tick,

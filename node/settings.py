@@ -13,6 +13,7 @@ from .dispatch.gate import Gate
 from .dispatch.kernel import Kernel
 from .dispatch.parts import Parts
 from .features.eviction import Eviction
+from .features.miss_ratio import MissRatio
 
 _TWO_PLACES: Final = (
     "Users are defined in an ACL file or by `user` lines in the configuration, but not in both."
@@ -79,9 +80,6 @@ def apply_settings(parts: Parts) -> None:
     def memory_policy() -> None:
         memory.set_policy(Policy(config.maxmemory_policy))
 
-    def memory_limit() -> None:
-        memory.set_limit(config.maxmemory)
-
     def bulk_length() -> None:
         for session in parts[Clients].sessions.values():
             session.stream.set_bulk_max(config.proto_max_bulk_len)
@@ -100,7 +98,8 @@ def apply_settings(parts: Parts) -> None:
             ("maxmemory-policy", "maxmemory-samples", "lfu-log-factor", "lfu-decay-time"),
             memory_policy,
         ),
-        (("maxmemory",), memory_limit),
+        (("maxmemory",), lambda: memory.set_limit(config.maxmemory)),
+        (("miss-ratio-curve", "maxmemory", "maxmemory-policy"), parts[MissRatio].configure),
         (("proto-max-bulk-len",), bulk_length),
         (tuple(name.replace("_", "-") for name in _COLLECTION_LIMITS), collection_limits),
     ):

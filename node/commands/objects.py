@@ -3,7 +3,7 @@
 from typing import Final
 
 from ...slots.keyspec import one_key
-from ..core import FREQUENCY, in_core
+from ..core import FREQUENCY, LFU_START, in_core
 from ..core.call.call import Call
 from ..core.store.keys import look_and_count, reply_encoding
 from ..data.kinds import SHARED_COUNT, is_shared_integer
@@ -38,13 +38,14 @@ def encoding(call: Call) -> None:
 @command("OBJECT FREQ key", "readonly", _KEY)
 @since("4.0.0", tips="nondeterministic_output")
 def frequency(session: Session, args: list[bytes], memory: Eviction) -> bytes:
-    """Returns the access frequency counter of a key; requires an LFU policy."""
+    """Returns the access frequency counter of a key; requires an LFU or adaptive policy."""
     key = args[2]
     if look_and_count(session.db, key) is None:
         return session.encoder.null
     if memory.policy.access_metric != FREQUENCY:
         raise _NO_FREQUENCY
-    return integer(session.db.frequency(key))
+    # Files carry the count of the adaptive policy as a counter of LFU.
+    return integer(session.db.frequency(key) - LFU_START * memory.policy.is_adaptive)
 
 
 @command("OBJECT IDLETIME key", "readonly", _KEY)

@@ -55,8 +55,17 @@ class MemoryDirectives(Declarations):
             "allkeys-lfu",
             "allkeys-random",
             "noeviction",
+            "volatile-adaptive",
+            "allkeys-adaptive",
         ),
-        "Which keys to evict at the limit. With noeviction, writes fail instead.",
+        "Which keys to evict at the limit. With noeviction, writes fail instead. The adaptive "
+        "policies have the most hits. (These two are not available in Redis.)",
+    )
+    miss_ratio_curve = boolean(
+        True,
+        "Follow a sample of the keys, to show in INFO stats how often reads would miss with more "
+        "or less memory. (Not available in Redis.)",
+        Trait.NOT_IN_REDIS,
     )
     maxmemory_samples = integer(
         5, "Number of keys to compare for each eviction.", minimum=1, maximum=64

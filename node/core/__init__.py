@@ -1,7 +1,7 @@
 """The store and the request loop: compiled if possible, else in plain Python.
 
-`CLUSTRIO_PURE=1` in the environment selects the plain one. `__all__` of `plain`, `frames` and
-`messages` lists what both contain.
+`CLUSTRIO_PURE=1` in the environment selects the plain one. `__all__` of `plain`, and of the modules
+that are written once for both, lists what both contain.
 """
 
 import os
@@ -12,18 +12,23 @@ from typing import TYPE_CHECKING, Any, Final
 from . import plain, sources
 from .loop import frames, messages
 from .state import *
+from .store import adaptive, reuse
 
 _STALE: Final = (
     "the compiled core is older than its sources, so the plain one runs: run `make install`"
 )
 _plain: Final = {
-    name: getattr(each, name) for each in (plain, frames, messages) for name in each.__all__
+    name: getattr(each, name)
+    for each in (plain, frames, messages, adaptive, reuse)
+    for name in each.__all__
 }
 _core: dict[str, Any] = _plain
 if TYPE_CHECKING:
     from .loop.frames import *
     from .loop.messages import *
     from .plain import *
+    from .store.adaptive import *
+    from .store.reuse import *
 elif os.environ.get("CLUSTRIO_PURE") != "1":
     # Without a compiler, there is none.
     with suppress(ImportError):

@@ -13,7 +13,10 @@ MAIN: Final = FOLDER / "compiled.pyx"
 #: What `translation.py` writes.
 TRANSLATED: Final = FOLDER / "commands.pxi"
 #: Modules whose classes are translated.
-SHARED: Final = (FOLDER / "loop/frames.py", FOLDER / "loop/messages.py")
+SHARED: Final = tuple(
+    FOLDER / name
+    for name in ("loop/frames.py", "loop/messages.py", "store/adaptive.py", "store/reuse.py")
+)
 
 
 def command_files() -> list[Path]:

@@ -5,7 +5,7 @@ as it is. For the compiled core, `setup.py` collects these functions in `command
 that they use of these modules: other functions and constants. What they import from `errors` is
 imported there, too, and the compiled core has everything that they import from `core`.
 
-`frames.py` and `messages.py` follow them; the fields of their classes are those of C structures.
+The modules in `sources.SHARED` follow them; the fields of their classes are those of C structures.
 
 `int` becomes a 64-bit integer, `float` a double, and `bool` a C boolean.
 """
@@ -34,7 +34,7 @@ _FAILURES = {
 #: Types that mean the same in Cython. Everything else in a class is just an object there.
 _SAME = {
     *("bytes", "dict", "list", "tuple", "ArgumentReader", "Channels", "SessionBase", "Frame"),
-    *("KnownScript", "LuaState", "ScriptState", "EffectsBase"),
+    *("KnownScript", "LuaState", "ScriptState", "EffectsBase", "Numbers"),
 }
 #: The rest of the core does without these checks, which Python always makes.
 _CHECKS = [f"@cython.{check}(True)" for check in ("boundscheck", "wraparound", "nonecheck")]

@@ -1,4 +1,4 @@
-"""The eight values of `maxmemory-policy`.
+"""The values of `maxmemory-policy`.
 
 Like Redis, the store doesn't search for the best key to evict, but takes the best one of a few
 random ones, and remembers others that were nearly as good (`Store.victim`).
@@ -16,10 +16,12 @@ class Policy(Enum):
     ALLKEYS_LRU = "allkeys-lru"
     ALLKEYS_LFU = "allkeys-lfu"
     ALLKEYS_RANDOM = "allkeys-random"
+    ALLKEYS_ADAPTIVE = "allkeys-adaptive"
     VOLATILE_LRU = "volatile-lru"
     VOLATILE_LFU = "volatile-lfu"
     VOLATILE_RANDOM = "volatile-random"
     VOLATILE_TTL = "volatile-ttl"
+    VOLATILE_ADAPTIVE = "volatile-adaptive"
 
     @property
     def only_volatile(self) -> bool:
@@ -27,11 +29,16 @@ class Policy(Enum):
         return self.value.startswith("volatile")
 
     @property
+    def is_adaptive(self) -> bool:
+        """Whether it learns which keys return; see `core/store/adaptive.py`."""
+        return self.value.endswith("adaptive")
+
+    @property
     def access_metric(self) -> int:
         """What must be recorded of each key."""
         if self.value.endswith("lru"):
             return LAST_ACCESS
-        return FREQUENCY if self.value.endswith("lfu") else IDLE_TIME_ONLY
+        return FREQUENCY if self.value.endswith("lfu") or self.is_adaptive else IDLE_TIME_ONLY
 
     @property
     def order(self) -> int:

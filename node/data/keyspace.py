@@ -1,7 +1,7 @@
 """All databases of a node, their shared state, and the operations on all of them."""
 
 from ...slots.randomness import Generator
-from ..core import IDLE_TIME_ONLY, NO_EVICTION, MemoryBudget
+from ..core import IDLE_TIME_ONLY, NO_EVICTION, Adaptive, MemoryBudget, ReuseSample
 from .clock import Clock
 from .compaction import Compaction
 from .database import Database
@@ -51,6 +51,9 @@ class Keyspace:
         self._measures = False
         self._access_metric = IDLE_TIME_ONLY
         self._lfu_factor, self._lfu_decay_minutes = 10, 1
+        #: The state of the adaptive policy, if that is chosen.
+        self.adaptive: Adaptive | None = None
+        self._reuse: ReuseSample | None = None
 
     def database(self, index: int) -> Database:
         """Database number `index`, which is created on first use."""
@@ -65,6 +68,7 @@ class Keyspace:
         database = Database(index, self.clock, effects, self.budget, self._seed)
         database.compaction, database.limits = self.compaction, self.limits
         database.count_expired, database.garbage = self._count_expired, self.garbage
+        database.salt = index * 0x9E3779B97F4A7C15 % (1 << 44)
         database.measure(self._measures)
         self._record_uses(database)
         return database
@@ -105,18 +109,30 @@ class Keyspace:
             _set_role(database, is_replica)
 
     def set_access_metric(
-        self, access_metric: int, lfu_factor: int, lfu_decay_minutes: int
+        self, access_metric: int, lfu_factor: int, lfu_decay_minutes: int, is_adaptive: bool = False
     ) -> None:
         """Set what is recorded of accesses to keys."""
         self._access_metric = access_metric
+        self.adaptive = (self.adaptive or Adaptive()) if is_adaptive else None
         self._lfu_factor, self._lfu_decay_minutes = lfu_factor, lfu_decay_minutes
-        for database in self._databases.values():
+        for database in (*self._databases.values(), *self.staged):
+            self._record_uses(database)
+
+    def record_uses_like(self, other: "Keyspace") -> None:
+        """Keep the counts of the keys that are loaded here, for a keyspace that takes them over."""
+        self._access_metric, self.adaptive = other._access_metric, other.adaptive and Adaptive()
+
+    def report_to(self, reuse: ReuseSample | None) -> None:
+        """Let a sample follow the uses of keys, or none."""
+        self._reuse = reuse
+        for database in (*self._databases.values(), *self.staged):
             self._record_uses(database)
 
     def _record_uses(self, database: Database) -> None:
         database.lfu_factor, database.lfu_decay_minutes = self._lfu_factor, self._lfu_decay_minutes
-        if database.access_metric != self._access_metric:
-            database.set_access_metric(self._access_metric)
+        database.reuse = self._reuse
+        if (database.access_metric, database.adaptive) != (self._access_metric, self.adaptive):
+            database.set_access_metric(self._access_metric, self.adaptive)
 
     def pause_uses(self, is_paused: bool) -> None:
         """Stop recording accesses for a while (CLIENT NO-TOUCH), or continue."""

@@ -32,6 +32,10 @@ _RESERVE_SHARE: Final = 0.005
 _RESERVE_MAX_BYTES: Final = 4 << 20
 _RESERVE_FROM_LIMIT_BYTES: Final = 32 << 20
 _WARNING_PAUSE_MS: Final = 60_000
+#: The adaptive policy: its least samples, and its ghosts for each key, up to a share of the limit.
+_ADAPTIVE_SAMPLES: Final = 8
+_GHOST_BYTES: Final = 16
+_GHOSTS_SHARE: Final = 0.03
 
 
 class Eviction:
@@ -45,7 +49,7 @@ class Eviction:
         #: What the data gives up for memory that nobody counts; see `resident_memory.py`.
         self.unaccounted_bytes = 0
         self.policy = Policy.NOEVICTION
-        self._clients_bytes = 0
+        self._clients_bytes = self._ghost_bytes = 0
         #: The part of the pages that no key can use.
         self._wasted_bytes = 0
         self._next_check_ms = self._next_warning_ms = 0
@@ -71,7 +75,7 @@ class Eviction:
     @property
     def overhead_bytes(self) -> int:
         """What is counted for the limit besides the data."""
-        return self._clients_bytes + self._wasted_bytes
+        return self._ghost_bytes + self._clients_bytes + self._wasted_bytes
 
     def set_unaccounted(self, size_bytes: int) -> None:
         """Leave this much less room for the data."""
@@ -84,9 +88,25 @@ class Eviction:
         # The loop compares the keys with the rest, and calls `_before_command` above that.
         budget = self._kernel.keyspace.budget
         budget.is_limited = bool(self.limit_bytes)
+        self._ghost_bytes = self._fit_adaptive()
         budget.limit_bytes = self.limit_bytes - self.overhead_bytes + self._overdraft_bytes
         self._next_check_ms = next_check_ms(self._kernel, self._clients)
         budget.limit_bytes -= self.unaccounted_bytes
+
+    def _fit_adaptive(self) -> int:
+        """Tell the adaptive policy how large the cache is; returns the memory of its ghosts."""
+        keyspace = self._kernel.keyspace
+        adaptive, budget = keyspace.adaptive, keyspace.budget
+        if adaptive is None:
+            return 0
+        count = keyspace.key_count()
+        adaptive.ticks_per_byte = 512 / (self.limit_bytes or max(budget.used_bytes, 1 << 20))
+        if count:
+            adaptive.size_cap = 16 * budget.used_bytes / count
+        # A cache that is not full needs no ghosts; a replica gets its own when it has to evict.
+        if adaptive.has_evicted:
+            adaptive.fit_ghosts(int(min(_GHOST_BYTES * count, _GHOSTS_SHARE * self.limit_bytes)))
+        return adaptive.ghost_bytes
 
     def set_policy(self, policy: Policy) -> None:
         """Apply a new `maxmemory-policy`, and record the accesses that it needs."""
@@ -96,9 +116,12 @@ class Eviction:
         budget = self._kernel.keyspace.budget
         budget.order = NO_EVICTION if policy is Policy.NOEVICTION else policy.order
         budget.only_volatile, budget.samples = policy.only_volatile, config.maxmemory_samples
+        if policy.is_adaptive:
+            budget.samples = max(budget.samples, _ADAPTIVE_SAMPLES)
         self._kernel.keyspace.set_access_metric(
-            policy.access_metric, config.lfu_log_factor, config.lfu_decay_time
+            policy.access_metric, config.lfu_log_factor, config.lfu_decay_time, policy.is_adaptive
         )
+        self._measure_clients()
 
     def _before_command(self, session: Session, command: Command, args: list[bytes]) -> None:
         if self.make_room():
@@ -229,7 +252,7 @@ class Eviction:
             if not candidates:
                 return False
             _, key, database = max(candidates, key=lambda candidate: candidate[0])
-            keys, values = [key], database.remove_many([key])
+            keys, values = [key], database.remove_many([key], True)
         budget.evicted_count += len(keys)
         self._kernel.garbage.free_many(values)
         keyspace.effects.report_removals(database.index, keys, "e", b"evicted")
@@ -238,6 +261,7 @@ class Eviction:
     def on_tick(self) -> None:
         """Measure what grows even if no client writes; the chore does the rest."""
         if not self.limit_bytes:
+            self._fit_adaptive()
             return
         if self._kernel.clock.now_ms >= self._next_check_ms:
             self._measure_clients()

@@ -24,6 +24,8 @@ _GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "used_memory_dataset": ("memory_used_dataset_bytes", "Memory in use for keys and values"),
     "used_memory_overhead": ("memory_used_overhead_bytes", "Memory in use for anything else"),
     "used_memory_lua": ("memory_used_lua_bytes", "Memory in use by Lua"),
+    "miss_ratio_lru": ("miss_ratio_lru", "Share of the reads that would miss with LRU"),
+    "miss_ratio_floor": ("miss_ratio_floor", "Misses that four times the memory would leave"),
     "maxmemory": ("memory_max_bytes", "Limit on memory, 0 for none"),
     "total_system_memory": ("total_system_memory_bytes", "Physical memory of the machine"),
     "mem_fragmentation_ratio": ("mem_fragmentation_ratio", "Physical memory over memory in use"),
@@ -168,6 +170,9 @@ def metrics_text(info: str) -> str:
             page.add_parts(_COMMAND_PARTS, _parts(value), cmd=name.removeprefix("cmdstat_"))
         elif name.startswith("chore_"):
             page.add_parts(_CHORE_PARTS, _parts(value), chore=name.removeprefix("chore_"))
+        elif name == "miss_ratio_curve":
+            for multiple, ratio in _parts(value).items():
+                page.add("miss_ratio", "Misses at multiples of the memory", ratio, memory=multiple)
         elif name.startswith("errorstat_"):
             code = name.removeprefix("errorstat_")
             page.add("errors_total", "Error replies by code", _parts(value)["count"], err=code)

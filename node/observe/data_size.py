@@ -59,7 +59,8 @@ def memory_use(
     kept = max(0, held - kernel.config.repl_backlog_size) if peers else 0
     return MemoryUse(
         data=sum(map(database_bytes, kernel.keyspace.existing()))
-        + kernel.keyspace.measure_metadata(),
+        + kernel.keyspace.measure_metadata()
+        + (0 if kernel.keyspace.adaptive is None else kernel.keyspace.adaptive.ghost_bytes),
         clients=clients_bytes(clients),
         replicas=kept,
         backlog=held - kept,

@@ -8,6 +8,7 @@ from ..dispatch.acl.denials import Reason
 from ..dispatch.gate import Gate
 from ..dispatch.kernel import Kernel
 from ..features.client_eviction import ClientEviction
+from ..features.miss_ratio import MULTIPLES, MissRatio
 from ..features.pubsub import PubSub
 from ..features.tracking import Tracking
 from ..migration.transfers import KeyTransfers
@@ -37,6 +38,7 @@ def stats(
     transfers: KeyTransfers,
     traffic: Traffic,
     loop: Loop,
+    miss_ratio: MissRatio,
 ) -> Sequence[Field]:
     """Totals since the start or CONFIG RESETSTAT, and rates; unsupported features count 0."""
     databases = kernel.keyspace.existing()
@@ -63,6 +65,7 @@ def stats(
         ("current_eviction_exceeded_time", 0),
         ("keyspace_hits", sum(database.hits for database in databases)),
         ("keyspace_misses", sum(database.misses for database in databases)),
+        *_curve_fields(miss_ratio),
         *_pubsub_fields(pubsub),
         ("latest_fork_usec", 0),
         ("total_forks", 0),
@@ -135,6 +138,20 @@ def _evictions(
         ("evicted_keys", kernel.keyspace.budget.evicted_count),
         ("evicted_clients", client_eviction.evicted_count),
         ("evicted_scripts", scripts.evicted_count),
+    ]
+
+
+def _curve_fields(miss_ratio: MissRatio) -> Sequence[Field]:
+    curve = miss_ratio.curve()
+    if curve is None:
+        return []
+    points = zip(MULTIPLES, curve.ratios, strict=True)
+    return [
+        ("miss_ratio_curve", ",".join(f"{multiple}={ratio:.4g}" for multiple, ratio in points)),
+        ("miss_ratio_lru", f"{curve.lru:.4g}"),
+        ("miss_ratio_floor", f"{curve.ratios[-1]:.4g}"),
+        ("miss_ratio_memory", curve.memory_bytes),
+        ("miss_ratio_reads", curve.reads),
     ]
 
 

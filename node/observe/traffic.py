@@ -15,6 +15,7 @@ from ..dispatch.kernel import Kernel
 from ..dispatch.process import Process
 from ..dispatch.registry import Command
 from ..features.client_eviction import ClientEviction
+from ..features.miss_ratio import MissRatio
 from ..persistence.status import Persistence
 from ..replication.state import Replication
 from ..scripting.scripts import Scripts
@@ -71,8 +72,10 @@ class Traffic:
         scripts: Scripts,
         persistence: Persistence,
         replication: Replication,
+        miss_ratio: MissRatio,
     ) -> None:
         self._kernel = kernel
+        self._miss_ratio = miss_ratio
         self._clients = clients
         self._gate = gate
         self._process = process
@@ -147,6 +150,7 @@ class Traffic:
         self._busy_before_us += self.busy_us()
         self._kernel.records.reset()
         self._kernel.keyspace.reset_counts()
+        self._miss_ratio.reset_counts()
         self._kernel.chores.reset_counts()
         self._kernel.defrag.reset_counts()
         self._client_eviction.evicted_count = self._scripts.evicted_count = 0

@@ -3,7 +3,7 @@
 # Without arguments the container runs a cluster of six nodes for tests: see compose.yaml.
 # With arguments it is one node:      docker run clustrio clustrio-server --port 6379
 # A cache that fills its container:   docker run --memory 512m clustrio clustrio-server \
-#                                         --maxmemory auto --maxmemory-policy allkeys-lru
+#                                         --maxmemory auto --maxmemory-policy allkeys-adaptive
 
 # This image has a C compiler, for the compiled core; the one that is kept does not need it.
 FROM python:3.13 AS build

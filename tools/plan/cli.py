@@ -1,6 +1,7 @@
 """Calculate how many nodes a workload needs, and what they will do.
 
-Exit codes: 0 there is a plan, 1 the workload does not fit, 2 wrong usage.
+Exit codes: 0 there is a plan, 1 the workload does not fit or the hit ratio is out of reach,
+2 wrong usage.
 """
 
 import argparse
@@ -14,7 +15,9 @@ from typing import Any
 
 import attrs
 
+from ..admin.options import add_connection
 from ..common.parsing import Parser
+from . import hit_ratio
 from .model import BUSY_SHARE, NO_COSTS, Costs, ExpectedLoad, NodeMachine, Sizing, make_plan
 from .picture import draw
 from .units import bytes_text, read_bandwidth, read_bytes, read_count, read_share, seconds_text
@@ -36,8 +39,13 @@ def make_parser() -> argparse.ArgumentParser:
     size = parser.add_mutually_exclusive_group(required=True)
     size.add_argument("--keys", type=_type(read_count), metavar="N", help="such as 100M")
     size.add_argument("--data", type=_type(read_bytes), metavar="SIZE", help="all values: 10TB")
+    size.add_argument(
+        "--from", dest="address", metavar="HOST:PORT",
+        help="instead: draw the hits of a running server or cluster with less and more memory",
+    )  # fmt: skip
+    add("--hit-ratio", type=_type(read_share), metavar="SHARE", help="with --from: the goal, 95%%")
     add("--value", type=_type(read_bytes), default=1024, metavar="SIZE", help="default: 1KB")
-    add("--key", type=_type(read_bytes), default=30, metavar="SIZE", help="default: 30B")
+    add("--key-size", type=_type(read_bytes), default=30, metavar="SIZE", help="default: 30B")
     add("--expiring", type=_type(read_share), default=1.0, metavar="SHARE", help="default: 100%%")
     add("--reads", type=_type(read_count), default=0, metavar="N", help="per second")
     add("--writes", type=_type(read_count), default=0, metavar="N", help="per second")
@@ -55,6 +63,7 @@ def make_parser() -> argparse.ArgumentParser:
     add("--json", action="store_true", help="print the plan as JSON")
     add("--picture", type=Path, metavar="FILE", help="draw it as SVG")
     add("--simulate", action="store_true", help="run that many nodes in virtual time")
+    add_connection(parser)
     return parser
 
 
@@ -63,10 +72,15 @@ def main(arguments: Sequence[str]) -> int:
         options = make_parser().parse_args(arguments)
     except SystemExit as leaving:
         return int(leaving.code or 0)
+    if options.address is not None:
+        return hit_ratio.report(options)
+    if options.hit_ratio is not None:
+        print("clustrio plan: --hit-ratio needs --from HOST:PORT", file=sys.stderr)
+        return 2
     costs = NO_COSTS if options.whiteboard else measured_costs()
     workload = ExpectedLoad(
         keys=options.keys or -(-options.data // options.value),
-        key_bytes=0 if options.whiteboard else options.key,
+        key_bytes=0 if options.whiteboard else options.key_size,
         value_bytes=options.value,
         expiring_share=options.expiring,
         reads_per_s=options.reads,

@@ -86,14 +86,14 @@ cdef class Call(Words):
         if opened.place.is_expired:
             self._pass_expired(opened)
         self.is_missing = opened.place.entry == NULL
+        if is_read:
+            self.store.note_read(&opened.place, opened.key.at, opened.key.size, is_use)
         if self.is_missing:
-            self.store.misses += is_read
             if is_read and self.is_observed and self.store.effects.wants_misses:
                 self.store._on_event(object_of(&opened.key), "m", b"keymiss")
             return NULL
-        self.store.hits += is_read
         if is_use:
-            self.store.touch(opened.place.entry)
+            self.store.touch(&opened.place)
         return opened.place.entry
 
     cdef int _pass_expired(self, Opened *opened) except -1:
@@ -237,15 +237,16 @@ cdef class Call(Words):
     cdef int _swap_string(self, Word text, uint32_t kind, size_t size) except -1:
         cdef Opened *opened = &self.first
         cdef int64_t end_ms = NEVER
-        cdef uint32_t use = self.store.first_stamp() << 8
+        cdef int64_t use = -1
         if opened.is_hidden:
             self._uncover(opened)
         if opened.place.entry != NULL:
-            end_ms, use = end_ms_of(opened.place.entry), opened.place.entry.use & ~255
+            end_ms, use = end_ms_of(opened.place.entry), opened.place.entry.use >> 8 << 8
         elif self.is_observed and self.store.effects.wants_misses:
             self.store._on_event(object_of(&opened.key), "n", b"new")
         self._write_string(text, end_ms, kind, size)
-        opened.place.entry.use = use | (opened.place.entry.use & 255)
+        if use >= 0:
+            opened.place.entry.use = <uint32_t>use | (opened.place.entry.use & 255)
         return 0
 
     cdef int _write_string(self, Word text, int64_t end_ms, uint32_t kind, size_t size) except -1:

@@ -268,8 +268,7 @@ class Call:
         store, key = self._store, self.words[index]
         self.is_missing = store.look(key) is None
         if not self._is_write:
-            store.hits += not self.is_missing
-            store.misses += self.is_missing
+            store.count_look(key, not self.is_missing)
             if self.is_missing:
                 store.effects.record_event(store.index, key, "m", b"keymiss")
         return not self.is_missing

@@ -333,7 +333,7 @@ cdef class Loop(Requests):
                 add_bulk(&self.changes, key_of(victim.entry), key_size(victim.entry))
             if self.held is not None:
                 self.held.all_keys = self.held.newest + 1
-            store.drop(&victim)
+            store.drop(&victim, True)
             budget.evicted_count += 1
             if budget.used_bytes <= budget.limit_bytes:
                 return True

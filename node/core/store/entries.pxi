@@ -147,6 +147,11 @@ cdef size_t memory_of(Entry *entry) noexcept:
     return size + reference_of(entry).size if entry.shape & OBJECT else size
 
 
+cdef inline size_t weight_of(Entry *entry) noexcept:
+    """The memory that evicting a key frees: its own, and its share of a table."""
+    return memory_of(entry) + 10
+
+
 cdef bytes key_object(Entry *entry):
     return PyBytes_FromStringAndSize(key_of(entry), key_size(entry))
 

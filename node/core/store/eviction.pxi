@@ -1,4 +1,4 @@
-"""Eviction: the LRU and LFU statistics of keys, and the choice of the next key to evict."""
+"""Eviction: the statistics of the uses of keys, and the choice of the next key to evict."""
 
 cdef enum:
     # Keys that are looked at together, to choose one for eviction.
@@ -10,9 +10,15 @@ cdef class AccessStats(Table):
 
     cdef Candidate pool[POOL_SIZE]
     cdef int pool_count
+    cdef public long long hits, misses
     cdef readonly int access_metric
     cdef public int lfu_factor, lfu_decay_minutes
     cdef public bint is_no_touch
+    # For the adaptive policy: the slot and hash of the key that was written last, the time of the
+    # last census, what a sample of this one stands for, and the lesson that ranked the pool.
+    cdef uint32_t written_slot, written_hash
+    cdef double census_at, weight
+    cdef int64_t lessons
 
     def __cinit__(self, *args, **options):
         self.lfu_factor, self.lfu_decay_minutes = 10, 1
@@ -21,6 +27,8 @@ cdef class AccessStats(Table):
 
     cdef inline uint32_t first_stamp(self) noexcept:
         """Seconds for LRU; minutes and a counter for LFU."""
+        if self.adaptive is not None:
+            return self.adaptive.now
         if self.access_metric == FREQUENCY:
             return <uint32_t>(self.clock.now_ms // 60000 << 8 | LFU_START) & STAMP_MASK
         return <uint32_t>(self.clock.now_ms // 1000) & STAMP_MASK
@@ -28,39 +36,94 @@ cdef class AccessStats(Table):
     cdef uint32_t counter_of(self, Entry *entry) noexcept:
         """The access counter after its decay."""
         cdef uint32_t stamp = entry.use >> 8, counter = stamp & LFU_MAX, decay = 0
+        if self.adaptive is not None:
+            return LFU_START + (stamp & 15)
         if self.lfu_decay_minutes > 0:
             decay = (<uint32_t>(self.clock.now_ms // 60000) - (stamp >> 8)) & 0xFFFF
             decay //= <uint32_t>self.lfu_decay_minutes
         return counter - decay if counter > decay else 0
 
-    cdef inline void touch(self, Entry *entry) noexcept:
+    cdef inline int note_read(
+            self, Place *place, const char *key, size_t size, bint is_use) except -1:
+        """Count a hit or a miss, before `touch`."""
+        if self.is_followed(place):
+            self.reuse.on_read_in_c(self.identity_of(key, size), place.entry != NULL)
+        if place.entry != NULL:
+            self.hits += 1
+            return 0
+        self.misses += 1
+        if self.adaptive is not None and is_use and not self.is_no_touch:
+            self.adaptive.on_miss_in_c(self.identity_of(key, size))
+        return 0
+
+    cdef inline int follow(self, Place *place) except -1:
+        """Report the use of a key, or its new size, if it is in the sample."""
+        cdef Slot *slot
+        if self.is_followed(place):
+            # In a small cache, most keys have the table of their slot to themselves.
+            slot = &self.slots[place.slot]
+            self.reuse.on_use_in_c(self.identity_of(key_of(place.entry), key_size(place.entry)),
+                                   memory_of(place.entry) + allocated(slot.room * 8) // slot.count)
+        return 0
+
+    cdef inline int touch(self, Place *place) except -1:
         """Record an access."""
-        cdef uint32_t stamp, counter, above
-        if self.is_no_touch:
-            return
-        stamp = self.first_stamp()
-        if self.access_metric == FREQUENCY:
+        if not self.is_no_touch:
+            self.follow(place)
+            self._restamp(place.entry)
+        return 0
+
+    cdef inline int stamp_written(self, Place *place, int64_t old_stamp) except -1:
+        """Record that a key was written; `old_stamp` is -1 if it is new."""
+        cdef Entry *entry = place.entry
+        cdef uint32_t stamp = self.first_stamp()
+        self.follow(place)
+        if self.adaptive is not None:
+            self.written_slot, self.written_hash = place.slot, place.hash
+            if old_stamp < 0:
+                stamp = self.adaptive.stamp_of_new_in_c(
+                    self.identity_of(key_of(entry), key_size(entry)), weight_of(entry))
+            else:
+                stamp |= old_stamp & 15
+        elif self.access_metric == FREQUENCY and old_stamp >= 0:
+            entry.use = <uint32_t>old_stamp << 8 | (entry.use & 255)
+            return self.touch(place)
+        entry.use = stamp << 8 | (entry.use & 255)
+        return 0
+
+    cdef inline int _restamp(self, Entry *entry) except -1:
+        cdef uint32_t stamp = self.first_stamp(), counter, above
+        if self.adaptive is not None:
+            stamp = self.adaptive.stamp_after_use_in_c(
+                entry.use >> 8, entry.shape & VOLATILE or not self.budget.only_volatile)
+        elif self.access_metric == FREQUENCY:
             counter = self.counter_of(entry)
             above = counter - LFU_START if counter > LFU_START else 0
             if counter < LFU_MAX and not self.draw(above * <uint64_t>self.lfu_factor + 1):
                 counter += 1
             stamp = (stamp & ~<uint32_t>LFU_MAX) | counter
         entry.use = stamp << 8 | (entry.use & 255)
+        return 0
 
-    def set_access_metric(self, int kind):
-        cdef uint32_t number, index, stamp
-        cdef Entry *entry
+    cdef inline void stamp_loaded(self, Entry *entry, bint has_count) noexcept:
+        """Record a key whose last use is unknown."""
+        cdef uint32_t stamp = self.first_stamp()
+        if self.adaptive is not None:
+            stamp = self.adaptive.stamp_of_loaded_in_c(entry.use >> 8 & 15 if has_count else 0)
+        entry.use = stamp << 8 | (entry.use & 255)
+
+    def set_access_metric(self, int kind, Adaptive adaptive=None):
+        cdef uint32_t number, index
+        cdef bint has_counts = self.adaptive is not None
         cdef bint keeps_times = self.access_metric != FREQUENCY and kind != FREQUENCY
         self.pool_count = 0
-        self.access_metric = kind
+        self.access_metric, self.adaptive = kind, adaptive
         if keeps_times:
             return
-        stamp = self.first_stamp()
         for number in range(SLOT_COUNT):
             for index in range(self.slots[number].room):
                 if self.slots[number].words[index]:
-                    entry = entry_of(self.slots[number].words[index])
-                    entry.use = stamp << 8 | (entry.use & 255)
+                    self.stamp_loaded(entry_of(self.slots[number].words[index]), has_counts)
 
     def idle_s(self, bytes key):
         cdef Entry *entry = self.find_object(key).entry
@@ -82,7 +145,9 @@ cdef class AccessStats(Table):
     cdef void restore_access_stats(self, Entry *entry, int64_t idle_s, int64_t frequency) noexcept:
         """Record when or how often a key was used; -1: unknown."""
         cdef uint32_t stamp = self.first_stamp()
-        if self.access_metric != FREQUENCY and idle_s >= 0:
+        if self.adaptive is not None:
+            stamp = self.adaptive.stamp_of_loaded_in_c(frequency - LFU_START)
+        elif self.access_metric != FREQUENCY and idle_s >= 0:
             stamp = (stamp - <uint32_t>min(idle_s, STAMP_MASK)) & STAMP_MASK
         elif self.access_metric == FREQUENCY and frequency >= 0:
             stamp = (stamp & ~<uint32_t>LFU_MAX) | <uint32_t>min(frequency, LFU_MAX)
@@ -92,8 +157,19 @@ cdef class AccessStats(Table):
 
     # --- eviction ---------------------------------------------------------------------------------
 
-    cdef uint64_t rank(self, int order, Entry *entry) noexcept:
+    cdef inline bint _is_last_written(self, Place *place) noexcept:
+        return (self.adaptive is not None and place.hash == self.written_hash
+                and place.slot == self.written_slot)
+
+    cdef uint64_t rank(self, int order, Place *place) noexcept:
         """How much a key deserves to be evicted."""
+        cdef Entry *entry = place.entry
+        if self.adaptive is not None:
+            if self._is_last_written(place):
+                return 0
+            if self.is_dead(entry):
+                return INT64_MAX
+            return self.adaptive.rank_of_in_c(entry.use >> 8, weight_of(entry), self.weight)
         if order == BY_EXPIRY:
             return (<uint64_t>1 << 63) - <uint64_t>end_ms_of(entry)
         if order == BY_ACCESS:
@@ -109,6 +185,8 @@ cdef class AccessStats(Table):
         cdef Candidate *candidate
         cdef uint32_t sampled[SAMPLED_MAX]
         cdef int left = samples, tries = 32 * samples, count, index
+        if self.adaptive is not None:
+            self._begin_census((self.lifetime_count if only_volatile else self.count), samples)
         while left > 0 and tries > 0 and (self.lifetime_count if only_volatile else self.count) > 0:
             tries -= 1
             place = self.random_place()
@@ -133,7 +211,8 @@ cdef class AccessStats(Table):
                 place.entry = entry_of(slot.words[place.index])
                 if order == AT_RANDOM:
                     return place
-                self._remember(&place, self.rank(order, place.entry))
+                self._remember(&place, self.rank(order, &place))
+        self.weight = 0
         while self.pool_count:
             self.pool_count -= 1
             candidate = &self.pool[self.pool_count]
@@ -147,11 +226,18 @@ cdef class AccessStats(Table):
                 place.index += 1
             if place.index < slot.room:
                 place.entry = entry_of(candidate.word)
-                if (self.rank(order, place.entry) == candidate.rank if order == BY_EXPIRY
-                        else place.entry.use == candidate.use):
+                if (self.rank(order, &place) == candidate.rank if order == BY_EXPIRY
+                        else place.entry.use == candidate.use
+                        and not (candidate.rank and self._is_last_written(&place))):
                     return place
         place.entry = NULL
         return place
+
+    cdef void _begin_census(self, double keys, int samples) noexcept:
+        self.weight = self.adaptive.ticks_since_in_c(self.census_at) * keys / samples
+        self.census_at = self.adaptive.ticks
+        if self.lessons != self.adaptive.lessons:
+            self.lessons, self.pool_count = self.adaptive.lessons, 0
 
     cdef void _find_volatile(self, Place *place) noexcept:
         """Go on to the next key with an expiry time; there must be one."""
@@ -187,7 +273,7 @@ cdef class AccessStats(Table):
         cdef Place place = self.choose_victim(order, only_volatile, samples)
         if place.entry == NULL:
             return None
-        return self.rank(order, place.entry), key_object(place.entry)
+        return self.rank(order, &place), key_object(place.entry)
 
     def evict(self, int64_t target_bytes, int most):
         cdef MemoryBudget budget = self.budget
@@ -198,5 +284,5 @@ cdef class AccessStats(Table):
             if place.entry == NULL:
                 break
             keys.append(key_object(place.entry))
-            self.drop_into(&place, values)
+            self.drop_into(&place, values, True)
         return keys, values

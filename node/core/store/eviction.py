@@ -1,5 +1,6 @@
-"""Eviction: the LRU and LFU statistics of keys, and the choice of the next key to evict."""
+"""Eviction: the statistics of the uses of keys, and the choice of the next key to evict."""
 
+import zlib
 from typing import Any, Final
 
 from ....slots.hashing import SLOT_COUNT, key_slot
@@ -13,6 +14,8 @@ from ..state import (
     ClockBase,
     MemoryBudget,
 )
+from .adaptive import Adaptive
+from .reuse import ReuseSample
 
 _STAMP_MASK: Final = (1 << 24) - 1
 #: `victim` chooses several keys at once from a sample.
@@ -31,9 +34,22 @@ class AccessStats:
         self.lfu_decay_minutes = 1
         #: Set while a client with CLIENT NO-TOUCH runs a command.
         self.is_no_touch = False
+        self.hits = self.misses = 0
+        #: Set with `FREQUENCY`, if the policy is the adaptive one: the stamps are then its own.
+        self.adaptive: Adaptive | None = None
+        #: Follows some keys for the miss-ratio curve.
+        self.reuse: ReuseSample | None = None
+        #: Tells these two which database a key is in; less than 2**44.
+        self.salt = 0
+        self._secret = seed >> 64 & 0xFFFFFFFF
+        #: The adaptive policy evicts the key that was written last only if there is no other.
+        self._written = b""
+        self._census_at = 0.0
         self._values: list[dict[bytes, Any]] = [{} for _ in range(SLOT_COUNT)]
         self._ends: list[dict[bytes, int]] = [{} for _ in range(SLOT_COUNT)]
         self._stamps: dict[bytes, int] = {}
+        #: The number of keys with an expiry time.
+        self.lifetime_count = 0
         self._random = (seed & (1 << 64) - 1) | 1
         #: Candidates for eviction: (rank, key, stamp), the best one last.
         self._candidates: list[tuple[int, bytes, int]] = []
@@ -42,16 +58,69 @@ class AccessStats:
 
     # --- access statistics -----------------------------------------------------------------------
 
-    def set_access_metric(self, kind: int) -> None:
+    def set_access_metric(self, kind: int, adaptive: Adaptive | None = None) -> None:
         """Choose what is recorded. Switching to or from LFU resets the statistics of all keys."""
         self._candidates.clear()
-        keeps_times = FREQUENCY not in (self.access_metric, kind)
-        self.access_metric = kind
-        if keeps_times:
-            return
-        first = self._first_stamp()
-        for values in self._values:
-            self._stamps.update(dict.fromkeys(values, first))
+        keeps_times, had_counts = FREQUENCY not in (self.access_metric, kind), self.adaptive
+        self.access_metric, self.adaptive = kind, adaptive
+        if not keeps_times:
+            for key, stamp in self._stamps.items():
+                self._stamps[key] = self._loaded_stamp(stamp if had_counts else 0)
+
+    def _weight_of(self, key: bytes) -> int:
+        """The memory that evicting a key frees."""
+        raise NotImplementedError
+
+    def _identity_of(self, key: bytes) -> int:
+        """63 bits that stand for a key of this database."""
+        mixed = zlib.crc32(key, self._secret) * 0x9E3779B97F4A7C15
+        return (mixed ^ mixed >> 32 & 0xFFFFFFFF) >> 1 & (1 << 63) - 1 ^ self.salt
+
+    def _following(self, key: bytes) -> ReuseSample | None:
+        """The sample, if it contains this key."""
+        is_on = self.reuse is not None and self.reuse.threshold
+        if is_on and self.reuse and self._identity_of(key) >> 44 < self.reuse.threshold:
+            return self.reuse
+        return None
+
+    def _can_be_evicted(self, key: bytes) -> bool:
+        return not self.budget.only_volatile or key in self._ends[key_slot(key)]
+
+    def count_look(self, key: bytes, is_hit: bool) -> None:
+        """Count a hit or a miss. This is no use of the key."""
+        self.hits += is_hit
+        self.misses += not is_hit
+        if reuse := self._following(key):
+            reuse.on_read(self._identity_of(key), is_hit)
+
+    def _stamp_written(self, key: bytes, is_new: bool, is_use: bool) -> None:
+        """Record that a key was written."""
+        if reuse := self._following(key):
+            reuse.on_use(self._identity_of(key), self._weight_of(key))
+        self._written = key
+        if is_new and self.adaptive is not None:
+            stamp = self.adaptive.stamp_of_new(self._identity_of(key), self._weight_of(key))
+            self._stamps[key] = stamp
+        elif is_use and self.adaptive is not None:
+            self._stamps[key] = self.adaptive.now | self._stamps[key] & 15
+        elif is_new or (is_use and self.access_metric != FREQUENCY):
+            self._stamps[key] = self._first_stamp()
+        elif is_use:
+            self._touch(key)
+
+    def _note_removal(self, key: bytes, is_evicted: bool) -> None:
+        """A key is about to go."""
+        if self.adaptive is not None and self._can_be_evicted(key):
+            evicted_bytes = self._weight_of(key) if is_evicted else 0
+            self.adaptive.on_removal(self._identity_of(key), self._stamps[key], evicted_bytes)
+        if not is_evicted and (reuse := self._following(key)):
+            reuse.on_use(self._identity_of(key), 0)
+
+    def _loaded_stamp(self, old_stamp: int) -> int:
+        """For a key whose last use is unknown."""
+        if self.adaptive is not None:
+            return self.adaptive.stamp_of_loaded(old_stamp & 15)
+        return self._first_stamp()
 
     def _first_stamp(self) -> int:
         """Seconds for LRU; minutes and a counter for LFU."""
@@ -62,8 +131,12 @@ class AccessStats:
     def _touch(self, key: bytes) -> None:
         if self.is_no_touch:
             return
+        if reuse := self._following(key):
+            reuse.on_use(self._identity_of(key), self._weight_of(key))
         stamp = self._first_stamp()
-        if self.access_metric == FREQUENCY:
+        if self.adaptive is not None:
+            stamp = self.adaptive.stamp_after_use(self._stamps[key], self._can_be_evicted(key))
+        elif self.access_metric == FREQUENCY:
             counter = self.frequency(key)
             chance = max(0, counter - LFU_START) * self.lfu_factor + 1
             if counter < LFU_MAX and not self._draw(chance):
@@ -83,6 +156,8 @@ class AccessStats:
         if self.access_metric != FREQUENCY:
             return 0
         stamp = self._stamps.get(key, self._first_stamp())
+        if self.adaptive is not None:
+            return LFU_START + (stamp & 15)
         minutes = ((self.clock.now_ms // 60_000) - (stamp >> 8)) & 0xFFFF
         decay = minutes // self.lfu_decay_minutes if self.lfu_decay_minutes else 0
         return max(0, (stamp & LFU_MAX) - decay)
@@ -92,7 +167,9 @@ class AccessStats:
         if key not in self._values[key_slot(key)]:
             return
         stamp = self._first_stamp()
-        if self.access_metric != FREQUENCY and idle_s is not None:
+        if self.adaptive is not None:
+            self._stamps[key] = self.adaptive.stamp_of_loaded((frequency or 0) - LFU_START)
+        elif self.access_metric != FREQUENCY and idle_s is not None:
             self._stamps[key] = (stamp - idle_s) & _STAMP_MASK
         elif self.access_metric == FREQUENCY and frequency is not None:
             self._stamps[key] = stamp & ~LFU_MAX | min(frequency, LFU_MAX)
@@ -120,23 +197,36 @@ class AccessStats:
                 is_as_before = (
                     rank == old_rank if order == BY_EXPIRY else stamp == self._stamps.get(key, 0)
                 )
-                if rank is not None and is_as_before:
+                is_spared = self.adaptive is not None and old_rank and key == self._written
+                if rank is not None and is_as_before and not is_spared:
                     return rank, key
+            keys = self._next_keys(only_volatile, samples * _CHOSEN_AT_ONCE)
+            weight = 0.0
+            if self.adaptive is not None and keys:
+                count = self.lifetime_count if only_volatile else len(self._stamps)
+                weight = self.adaptive.ticks_since(self._census_at) * count / len(keys)
+                self._census_at = self.adaptive.ticks
             ranked = [
                 (rank, key, self._stamps.get(key, 0))
-                for key in self._next_keys(only_volatile, samples * _CHOSEN_AT_ONCE)
-                if (rank := self._rank(order, only_volatile, key)) is not None
+                for key in keys
+                if (rank := self._rank(order, only_volatile, key, weight)) is not None
             ]
             if not ranked:
                 return None
             ranked.sort()
             self._candidates = ranked[-max(1, len(ranked) // samples) :]
 
-    def _rank(self, order: int, only_volatile: bool, key: bytes) -> int | None:
+    def _rank(self, order: int, only_volatile: bool, key: bytes, weight: float = 0) -> int | None:
         slot = key_slot(key)
         end_ms = self._ends[slot].get(key)
         if key not in self._values[slot] or (only_volatile and end_ms is None):
             return None
+        if self.adaptive is not None:
+            if key == self._written:
+                return 0
+            if end_ms is not None and end_ms < self.clock.now_ms:
+                return (1 << 63) - 1
+            return self.adaptive.rank_of(self._stamps[key], self._weight_of(key), weight)
         if order == BY_EXPIRY:
             return -(end_ms or 0)
         if order == BY_ACCESS:

@@ -7,10 +7,9 @@ cdef enum:
 cdef int reply_encoding(Call call, int index) except -1:
     cdef Entry *entry = call._find(index, &call.first, False, False)
     cdef Word text
+    call.store.note_read(&call.first.place, call.first.key.at, call.first.key.size, False)
     if entry == NULL:
-        call.store.misses += 1
         return call.reply_null()
-    call.store.hits += 1
     if not entry.shape & (OBJECT | KIND_MASK):
         text = Word(value_of(entry), value_size(entry))
         return call.reply_line(
@@ -45,7 +44,8 @@ cdef bint pass_key(Call call, Store target, bint is_copy, bint may_replace) exce
             "copy" if is_copy else "rename", call.client.kernel.garbage if may_replace else None)
     store.write(&new.place, new.key.at, new.key.size, value_of(entry), value_size(entry),
                 end_ms_of(entry), entry.shape & KIND_MASK)
-    new.place.entry.use = store.first_stamp() << 8 | (new.place.entry.use & 255)
+    if store.adaptive is None:
+        new.place.entry.use = store.first_stamp() << 8 | (new.place.entry.use & 255)
     store.effects.dirty += 1
     if not is_copy:
         # The new key may have moved it in the table.

@@ -8,8 +8,7 @@ from ..call.call import Call
 def look_and_count(store: Any, key: bytes) -> Any | None:
     """The value of a key. That is a hit or a miss, but no use, and has no event."""
     value = store.look(key)
-    store.misses += value is None
-    store.hits += value is not None
+    store.count_look(key, value is not None)
     return value
 
 

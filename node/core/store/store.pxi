@@ -5,7 +5,6 @@ cdef class Store(Saving):
     """The keys of one database."""
 
     cdef public EffectsBase effects
-    cdef public long long hits, misses
     cdef readonly bint measures
     cdef public Limits limits
     #: Set on replicas, which leave expiry to their primary.
@@ -77,14 +76,16 @@ cdef class Store(Saving):
     cdef object _use(self, bytes key, bint may_change):
         cdef Place place = self.find_object(key)
         cdef bint was_packed
-        if place.entry == NULL:
-            return None
         if place.is_expired:
             self._on_expired(key)
+            place.entry = NULL
+        if not may_change:
+            self.note_read(&place, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key), True)
+        if place.entry == NULL:
             return None
         if may_change:
             self.preserve(&place, True)
-        self.touch(place.entry)
+        self.touch(&place)
         was_packed = not place.entry.shape & OBJECT
         value = self.value_object(place.entry)
         if (may_change and was_packed
@@ -95,13 +96,15 @@ cdef class Store(Saving):
 
     cdef object _get(self, bytes key):
         value = self._use(key, False)
-        if value is not None:
-            self.hits += 1
-            return value
-        self.misses += 1
-        if self.effects.wants_misses:
+        if value is None and self.effects.wants_misses:
             self._on_event(key, "m", b"keymiss")
-        return None
+        return value
+
+    def count_look(self, bytes key, bint is_hit):
+        cdef Place place = self.find_object(key)
+        if not is_hit:
+            place.entry = NULL
+        self.note_read(&place, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key), False)
 
     def for_write(self, bytes key):
         return self._use(key, True)
@@ -139,15 +142,12 @@ cdef class Store(Saving):
         cdef size_t before = memory_of(old) if old != NULL else 0
         cdef uint64_t long_size = size
         cdef PyObject *freed = NULL
-        cdef uint32_t stamp = self.first_stamp()
+        cdef int64_t stamp = <int64_t>(old.use >> 8) if old != NULL else -1
         cdef char *at
         if old != NULL:
             self.preserve(place, False)
             if old.shape & OBJECT:
                 freed = reference_of(old).value
-            if self.access_metric == FREQUENCY:
-                self.touch(old)
-                stamp = old.use >> 8
         if old == NULL or allocated(entry_size(old)) != allocated(needed) or GUARD_BYTES:
             entry = <Entry *>allocate(needed)
             if entry == NULL:
@@ -156,7 +156,7 @@ cdef class Store(Saving):
             self.lifetime_count -= old.shape & VOLATILE
         if kind == OBJECT:
             note_reference(entry)
-        entry.use = stamp << 8 | (<uint32_t>size if size < 256 else 0)
+        entry.use = <uint32_t>size if size < 256 else 0
         entry.shape = <uint32_t>length << SHAPE_BITS | self.slots[place.slot].mark | flags
         at = <char *>(entry + 1)
         if flags & VOLATILE:
@@ -181,6 +181,7 @@ cdef class Store(Saving):
                 deallocate(old)
         place.entry = entry
         self.count_bytes(<int64_t>memory_of(entry) - <int64_t>before)
+        self.stamp_written(place, stamp)
         if freed != NULL:
             Py_DECREF(<object>freed)
         return 0
@@ -346,7 +347,7 @@ cdef class Store(Saving):
         other.take_slots([slot])
 
     cdef inline void _adopt(self, Entry *entry) noexcept:
-        entry.use = self.first_stamp() << 8 | (entry.use & 255)
+        self.stamp_loaded(entry, True)
         self.lifetime_count += entry.shape & VOLATILE
         self.count_bytes(memory_of(entry))
 
@@ -363,6 +364,7 @@ cdef class Store(Saving):
         self.lifetime_count, other.lifetime_count = other.lifetime_count, self.lifetime_count
         self.measures, other.measures = other.measures, self.measures
         self.access_metric, other.access_metric = other.access_metric, self.access_metric
+        self.adaptive, other.adaptive = other.adaptive, self.adaptive
         self.pool_count = other.pool_count = 0
         self.tour, other.tour = other.tour, self.tour
         self.count_bytes(difference)

@@ -8,7 +8,7 @@ from typing import Any, Final, TypeVar
 
 from ....slots.hashing import SLOT_COUNT, key_slot
 from ...errors import WRONG_TYPE
-from ..state import FREQUENCY, KEY_BYTES, LIFETIME_BYTES, ClockBase, EffectsBase, MemoryBudget
+from ..state import KEY_BYTES, LIFETIME_BYTES, ClockBase, EffectsBase, MemoryBudget
 from .removed import Removed
 from .saving import Saving
 
@@ -42,9 +42,6 @@ class Store(Saving):
     ) -> None:
         super().__init__(clock, budget, seed)
         self.effects = effects
-        self.hits = self.misses = 0
-        #: The number of keys with an expiry time.
-        self.lifetime_count = 0
         #: The memory of all keys. Collections are included only while `measures` is set.
         self.used_bytes = 0
         self.measures = False
@@ -118,11 +115,12 @@ class Store(Saving):
     def get(self, key: bytes) -> Value | None:
         """The value of `key`. Counts as an access, and as a hit or a miss."""
         value = self.look(key)
+        self.count_look(key, value is not None)
         if value is not None:
             self._touch(key)
-            self.hits += 1
             return value
-        self.misses += 1
+        if self.adaptive is not None and not self.is_no_touch:
+            self.adaptive.on_miss(self._identity_of(key))
         if self.effects.wants_misses:
             self._on_event(key, "m", b"keymiss")
         return None
@@ -155,10 +153,7 @@ class Store(Saving):
         if self._ends[slot].pop(key, None) is not None:
             self.lifetime_count -= 1
             self._count(-LIFETIME_BYTES)
-        if is_new or self.access_metric != FREQUENCY:
-            self._stamps[key] = self._first_stamp()
-        else:
-            self._touch(key)
+        self._stamp_written(key, is_new, is_use=True)
         if type(value) is not bytes:
             self._on_collection(key, value)
 
@@ -171,8 +166,7 @@ class Store(Saving):
         if self._values[slot].get(key) is not None and self.look(key) is None:
             self.remove(key)  # It has expired, and the new value must not inherit that.
         self._announce(slot, key)
-        if self._store(slot, key, value):
-            self._stamps[key] = self._first_stamp()
+        self._stamp_written(key, self._store(slot, key, value), is_use=False)
 
     def _announce(self, slot: int, key: bytes) -> None:
         if self.effects.wants_misses and key not in self._values[slot]:
@@ -180,8 +174,7 @@ class Store(Saving):
 
     def replace(self, key: bytes, value: Value) -> None:
         """Store a value in another form, or one that was loaded. This is not an event."""
-        if self._store(key_slot(key), key, value):
-            self._stamps[key] = self._first_stamp()
+        self._stamp_written(key, self._store(key_slot(key), key, value), is_use=False)
 
     def load_strings(self, data: bytes, start: int, oldest_ms: int) -> tuple[int, int]:
         """Load consecutive strings of a snapshot; returns where they end, and their number.
@@ -216,13 +209,14 @@ class Store(Saving):
         """Delete a key; False if it didn't exist."""
         return self.look(key) is not None and self.remove(key)
 
-    def remove(self, key: bytes) -> bool:
+    def remove(self, key: bytes, is_evicted: bool = False) -> bool:
         """Like `delete`, even if the key has expired."""
         self.preserve_key(key, may_change=False)
         slot = key_slot(key)
-        value = self._values[slot].pop(key, None)
-        if value is None:
+        if key not in self._values[slot]:
             return False
+        self._note_removal(key, is_evicted)
+        value = self._values[slot].pop(key)
         self._count(-self._entry_bytes(key, value) - KEY_BYTES)
         if self._ends[slot].pop(key, None) is not None:
             self.lifetime_count -= 1
@@ -231,11 +225,11 @@ class Store(Saving):
         self._sizes.pop(key, None)
         return True
 
-    def remove_many(self, keys: list[bytes]) -> list[Value]:
+    def remove_many(self, keys: list[bytes], is_evicted: bool = False) -> list[Value]:
         """`remove` each key; returns the values that may take long to free."""
         values = [self.stored(key) for key in keys]
         for key in keys:
-            self.remove(key)
+            self.remove(key, is_evicted)
         return [value for value in values if value is not None and type(value) is not bytes]
 
     def evict(self, target_bytes: int, most: int) -> tuple[list[bytes], list[Value]]:
@@ -249,7 +243,7 @@ class Store(Saving):
             if found is None:
                 break
             keys.append(found[1])
-            values += self.remove_many([found[1]])
+            values += self.remove_many([found[1]], True)
         return keys, values
 
     def changed(self, key: bytes, kind: str, event: bytes, count: int = 1) -> None:
@@ -409,7 +403,7 @@ class Store(Saving):
             self._store(slot, key, value)
             if end_ms is not None:
                 self.set_expiry(key, end_ms)
-            self._stamps[key] = self._first_stamp()
+            self._stamps[key] = self._loaded_stamp(other._stamps[key])
         if slot in other._unsaved:
             self._unsaved[slot] = other._unsaved[slot]
         Store.take_slots(other, [slot])
@@ -422,6 +416,8 @@ class Store(Saving):
             "_stamps",
             "_sizes",
             "_unsaved",
+            "access_metric",
+            "adaptive",
             "_candidates",
             "_round",
             "lifetime_count",
@@ -448,6 +444,9 @@ class Store(Saving):
         Continues a tour of the keys for about `work` times 3 ns; False if that has ended.
         """
         return False
+
+    def _weight_of(self, key: bytes) -> int:
+        return self._entry_bytes(key, self.stored(key)) + KEY_BYTES
 
     def entry_bytes(self, key: bytes) -> int:
         """The memory of a key and a string, or of a key and the reference to its collection."""

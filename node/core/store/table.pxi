@@ -60,6 +60,9 @@ cdef class Table:
     cdef uint64_t dice
     cdef public ClockBase clock
     cdef public MemoryBudget budget
+    cdef readonly Adaptive adaptive
+    cdef public ReuseSample reuse
+    cdef public int64_t salt
     cdef readonly long long lifetime_count, used_bytes
 
     def __cinit__(self, *args, **options):
@@ -140,6 +143,13 @@ cdef class Table:
             if word < end:
                 prefetch(entry_of(word[0]))
                 prefetch(<char *>entry_of(word[0]) + 64)
+
+    cdef inline int64_t identity_of(self, const char *key, size_t size) noexcept:
+        """63 bits that stand for a key of this database; they begin with its `Place.hash`."""
+        return <int64_t>(long_hash_of(key, size, self.secret) >> 1) ^ self.salt
+
+    cdef inline bint is_followed(self, Place *place) noexcept:
+        return self.reuse is not None and place.hash < self.reuse.threshold
 
     def holds(self, bytes key):
         return self.find_object(key).entry != NULL
@@ -253,12 +263,24 @@ cdef class Table:
         slot[0] = new
         return 0
 
-    cdef int drop(self, Place *place) except -1:
+    cdef int _note_removal(self, Place *place, bint is_evicted) except -1:
+        cdef Entry *entry = place.entry
+        cdef int64_t identity = self.identity_of(key_of(entry), key_size(entry))
+        if self.adaptive is not None and (entry.shape & VOLATILE or not self.budget.only_volatile):
+            self.adaptive.on_removal_in_c(
+                identity, entry.use >> 8, weight_of(entry) if is_evicted else 0)
+        if not is_evicted and self.is_followed(place):
+            self.reuse.on_use_in_c(identity, 0)
+        return 0
+
+    cdef int drop(self, Place *place, bint is_evicted=False) except -1:
         """Remove a key that `find` has found; the words after it move down as far as possible."""
         cdef Slot *slot = &self.slots[place.slot]
         cdef uint32_t index = place.index
         cdef Entry *entry = place.entry
         self.preserve(place, False)
+        if self.adaptive is not None or self.is_followed(place):
+            self._note_removal(place, is_evicted)
         while (index + 1 < slot.room and slot.words[index + 1]
                and home_of(slot, slot.words[index + 1] >> HASH_SHIFT) <= index):
             slot.words[index] = slot.words[index + 1]
@@ -289,21 +311,21 @@ cdef class Table:
         self.drop(&place)
         return True
 
-    def remove_many(self, list keys not None):
+    def remove_many(self, list keys not None, bint is_evicted=False):
         cdef Place place
         cdef bytes key
         values = []
         for key in keys:
             place = self.find_object(key)
             if place.entry != NULL:
-                self.drop_into(&place, values)
+                self.drop_into(&place, values, is_evicted)
         return values
 
-    cdef int drop_into(self, Place *place, list values) except -1:
+    cdef int drop_into(self, Place *place, list values, bint is_evicted) except -1:
         """Like `drop`; if the value is an object, it goes to a list instead of being freed."""
         if place.entry.shape & OBJECT:
             values.append(<object>reference_of(place.entry).value)
-        return self.drop(place)
+        return self.drop(place, is_evicted)
 
     # --- slots ------------------------------------------------------------------------------------
 

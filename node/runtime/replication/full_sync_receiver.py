@@ -285,6 +285,7 @@ class FullSyncReceiver:
                 f"complete, because {why}. This node needs memory for both, beyond maxmemory."
             )
         fresh = Keyspace(own.database_count, own.clustered, machine.clock, machine.rng)
+        fresh.record_uses_like(own)
         functions = machine.functions.new_set()
         sink, file = await self._load(pieces, fresh, functions, file)
         if not sink.loaded_count and self._rejects_empty_snapshot(resync):

@@ -35,11 +35,11 @@ OURS = {
     *("cluster-allow-cross-slot", "cluster-refuse-empty-primary", "cluster-share-keyspace-events"),
     *("cluster-forward", "cluster-replicas-vote", "http-port", "rdb-dialect", "tls-http"),
     *("cluster-durable", "cluster-durable-witness", "cluster-read-leases"),
-    *("cluster-suspect-on-refusal", "rdb-skip-refused-keys"),
+    *("cluster-suspect-on-refusal", "miss-ratio-curve", "rdb-skip-refused-keys"),
     *("extension-time-limit", "extension-workers", "search-partial-results"),
 }
 #: Values that Redis does not know, as they end a list in error texts.
-VALKEY_VALUES = ", safe, failover"
+ADDED_VALUES = re.compile(r", safe, failover|, \w+-adaptive")
 #: Values of Redis that only files may have, in lists in error texts.
 LACKING_VALUES = re.compile(r"\w+-lrm, |, flushdb")
 #: Only files may have these directives; see `declarations.py`.
@@ -75,7 +75,7 @@ def our_set(config: Config, *words: str) -> str:
     try:
         config.set(list(zip(words[0::2], words[1::2], strict=True)))
     except CommandError as error:
-        return error.text.decode("utf-8", "surrogateescape").replace(VALKEY_VALUES, "")
+        return ADDED_VALUES.sub("", error.text.decode("utf-8", "surrogateescape"))
     return "OK"
 
 
@@ -356,7 +356,7 @@ def test_what_a_start_is_refused_with(tmp_path: Path, arguments: list[str]) -> N
     file_text = files.read(line.maybe_path) if line.maybe_path is not None else ""
     with pytest.raises(ConfigFileError) as caught:
         Config(files).load(configuration_text(file_text, "", line.options))
-    assert caught.value.fatal_text().replace(VALKEY_VALUES, "") == LACKING_VALUES.sub("", theirs)
+    assert ADDED_VALUES.sub("", caught.value.fatal_text()) == LACKING_VALUES.sub("", theirs)
 
 
 @pytest.mark.parametrize(

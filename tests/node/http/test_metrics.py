@@ -24,6 +24,7 @@ _REPLICA_INFO = (
 needs_promtool = pytest.mark.skipif(
     shutil.which("promtool") is None, reason="promtool is not installed (Debian: prometheus)"
 )
+_CURVE_INFO = "miss_ratio_curve:1=0.2,2=0.1\r\n"
 
 
 def _metrics() -> str:
@@ -32,7 +33,7 @@ def _metrics() -> str:
     node.call("GET", "k")
     node.call("GET", "none")
     node.call("LPUSH", "k", "v")
-    return metrics_text(node.call("INFO", "ALL").decode() + _REPLICA_INFO)
+    return metrics_text(node.call("INFO", "ALL").decode() + _REPLICA_INFO + _CURVE_INFO)
 
 
 def test_the_figures_are_those_of_info() -> None:
@@ -43,6 +44,7 @@ def test_the_figures_are_those_of_info() -> None:
     assert 'redis_db_avg_ttl_seconds{db="db0"} 100' in lines
     assert "redis_keyspace_misses_total 1" in lines
     assert "redis_cluster_state 1" in lines
+    assert 'redis_miss_ratio{memory="2"} 0.1' in lines
     assert "redis_cluster_slots_ok 16384" in lines
     assert 'redis_master_link_up{master_host="10.0.0.1",master_port="7001"} 0' in lines
     assert (

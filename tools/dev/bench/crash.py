@@ -25,7 +25,7 @@ from ...local.cluster import LocalCluster
 from ...local.errors import LocalClusterError
 from ...local.node import Node
 from .failover import key_of, render, takes_writes
-from .limit.__main__ import servers_of
+from .measure import named_servers
 
 #: The default of all servers.
 TIMEOUT_S: Final = 15
@@ -116,7 +116,7 @@ def measure(command: Sequence[str] | None, count: int) -> list[float]:
 def _compare(options: argparse.Namespace) -> int:
     kills, names = options.kills, options.server or ("clustrio", "redis", "valkey")
     found: dict[str, list[float]] = {}
-    for name, command in servers_of(names).items():
+    for name, command in named_servers(names).items():
         seen = found[name] = []
         while len(seen) < kills:
             _tell(f"{name}: {len(seen)} of {kills} kills")

@@ -6,7 +6,9 @@ server. With two processors, the server runs on one and everything else on the o
 
 import csv
 import os
+import re
 import resource
+import shlex
 import shutil
 import subprocess
 import sys
@@ -19,7 +21,7 @@ from time import sleep
 from typing import Final, Protocol
 
 from ...common.wire import Caller
-from ...local.server_process import ServerProcess, StartError
+from ...local.server_process import CLUSTRIO, ServerProcess, StartError
 from .workloads import KEY_COUNT, Metric, Workload
 
 Figures = dict[Metric, float]
@@ -151,3 +153,23 @@ def alternate(turns: Sequence[Callable[[], Figures]], rounds: int) -> list[Figur
         for measure, kept in zip(turns, samples, strict=True):
             kept.append(measure())
     return [{name: median(each[name] for each in kept) for name in kept[0]} for kept in samples]
+
+
+def named_servers(names: Sequence[str]) -> dict[str, Sequence[str]]:
+    """The commands for "redis" and "valkey", the newest installed, "clustrio", or any others."""
+    servers: dict[str, Sequence[str]] = {}
+    for name in names:
+        if name == "clustrio":
+            servers[name] = CLUSTRIO
+        elif name not in ("redis", "valkey"):
+            servers[name] = shlex.split(name)
+        elif installed := installed_engines(f"{name}-server=*"):
+            servers[name] = max(installed, key=lambda command: _version(Path(command[0])))
+        else:
+            advice = "python -m clustrio.tests.support.engines installs it"
+            print(f"{name} is left out: {advice}", file=sys.stderr)
+    return servers
+
+
+def _version(program: Path) -> list[int]:
+    return [int(number) for number in re.findall(r"\d+", program.parents[1].name)]

@@ -9,12 +9,10 @@ import argparse
 import json
 import os
 import re
-import shlex
 import signal
 import sys
 import time
 from collections.abc import Iterator, Mapping, Sequence
-from pathlib import Path
 from typing import Final
 
 from attrs import asdict, evolve, frozen
@@ -22,7 +20,7 @@ from attrs import asdict, evolve, frozen
 from ....common.wire import CallError
 from ....local.server_process import CLUSTRIO, StartError
 from ..failover import render
-from ..measure import installed_engines
+from ..measure import named_servers
 from . import sizes, waits
 from .container import survive
 from .trial import MB, Figure, Row, Scale, Trial
@@ -74,24 +72,6 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 def _tell(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
-
-
-def servers_of(names: Sequence[str]) -> Servers:
-    servers: dict[str, Sequence[str]] = {}
-    for name in names:
-        if name == "clustrio":
-            servers[name] = CLUSTRIO
-        elif name not in ("redis", "valkey"):
-            servers[name] = shlex.split(name)
-        elif installed := installed_engines(f"{name}-server=*"):
-            servers[name] = max(installed, key=lambda command: _version(Path(command[0])))
-        else:
-            _tell(f"{name} is left out: python -m clustrio.tests.support.engines installs it")
-    return servers
-
-
-def _version(program: Path) -> list[int]:
-    return [int(number) for number in re.findall(r"\d+", program.parents[1].name)]
 
 
 def _line(row: str, figure: Figure, values: dict[str, float], judged: str) -> Line:
@@ -163,7 +143,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if options.list:
         print("\n".join(row.name for row in rows))
         return 0
-    servers = servers_of(options.server or ("redis", "valkey", "clustrio"))
+    servers = named_servers(options.server or ("redis", "valkey", "clustrio"))
     if not rows or not servers:
         _tell("nothing to measure: --list shows the rows")
         return 1

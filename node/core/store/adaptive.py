@@ -1,0 +1,287 @@
+"""The adaptive policy of eviction. This is written once for both cores, like `loop/frames.py`.
+
+The node measures how often keys with a given number of uses and a given age are requested again,
+and evicts the key that promises the fewest hits for its bytes and its time.
+
+* The clock counts bytes, not seconds: replacing the whole cache takes 1,024 ticks.
+* The *stamp* of a key has 24 bits: the tick of its last use, and below that a count of its uses.
+* A *ghost* remembers a key that has gone, in 32 bits: 12 of its hash, and its stamp without the
+  lowest four bits of the tick. Without ghosts, nothing could be learned about old keys.
+* The keys that an eviction samples are a census, too: they tell how many keys have been waiting
+  with each count and age. Hits divided by this *exposure* are the rate of requests.
+"""
+
+from typing import Final
+
+from .numbers import Numbers
+
+__all__ = ["Adaptive"]
+
+_COUNTS: Final = 16
+#: Ages fall into two groups for each power of two: 0, 1, 2, 3, 4-5, 6-7, 8-11, 12-15, 16-23 ...
+_GROUPS: Final = 38
+#: Requests in quick succession count as one, and a key this young is evicted last.
+_YOUNG: Final = 16
+_FIRST_GROUP: Final = 8
+#: The clock wraps around at twice this age.
+_OLD: Final = 1 << 19
+_TICK_MASK: Final = (1 << 20) - 1
+#: The ages whose groups are looked up directly.
+_LISTED_AGES: Final = 2048
+#: Hits only count while there is a census: for this many ticks after an eviction.
+_WATCHED_TICKS: Final = 64
+_LESSON_EVICTIONS: Final = 256
+#: A guess counts as much as this number of hits.
+_PRIOR_HITS: Final = 8
+_GHOSTS_IN_ROW: Final = 8
+_WORTHLESS: Final = 1 << 62
+
+
+def _first_age(group: int) -> float:
+    return group if group < 4 else (2 + group % 2) << (group // 2 - 1)
+
+
+class Adaptive:
+    """The clock, the statistics and the ghosts of one node."""
+
+    #: The node keeps these two up to date. A key counts as at most `size_cap` bytes, so that a
+    #: large one stays if it is read now and then.
+    ticks_per_byte: float
+    size_cap: float
+    ticks: float
+    #: The tick of a stamp, in its place.
+    now: int
+    #: Changes whenever the ranks do.
+    lessons: int
+    has_evicted: bool
+    ghost_bytes: int
+    _evicted_at: float
+    _learned_at: float
+    _evictions: int
+    #: By count and group. `_promise` is in hits per tick.
+    _hits: Numbers
+    _exposure: Numbers
+    _promise: Numbers
+    _groups: Numbers
+    _ghosts: Numbers
+    _rows: int
+
+    def __init__(self) -> None:
+        age: int
+        group: int = 0
+        self.ticks_per_byte = self.ticks = self._learned_at = 0.0
+        self.size_cap, self._evicted_at = _WORTHLESS, -_WATCHED_TICKS
+        self.has_evicted = False
+        self.now = self.lessons = self.ghost_bytes = self._rows = self._evictions = 0
+        self._hits = Numbers(8 * _COUNTS * _GROUPS)
+        self._exposure = Numbers(8 * _COUNTS * _GROUPS)
+        self._promise = Numbers(8 * _COUNTS * _GROUPS)
+        self._groups, self._ghosts = Numbers(4 * _LISTED_AGES), Numbers(0)
+        for age in range(_LISTED_AGES):
+            group += age >= _first_age(group + 1)
+            self._groups.words[age] = group
+        self._learn()
+
+    # --- stamps ----------------------------------------------------------------------------------
+
+    def _age_of(self, stamp: int) -> int:
+        return (self.now >> 4) - (stamp >> 4) & _TICK_MASK
+
+    def _cell_of(self, stamp: int, age: int) -> int:
+        """The index of a count and an age in the tables."""
+        row: int = (stamp & 15) * _GROUPS
+        if age < _LISTED_AGES:
+            return row + self._groups.words[age]
+        return row + (self._groups.words[age >> 8] + 16 if age < _OLD else _GROUPS - 1)
+
+    def _advance(self, size_bytes: int) -> None:
+        whole: int
+        self.ticks += size_bytes * self.ticks_per_byte
+        whole = int(self.ticks)
+        self.now = (whole & _TICK_MASK) << 4
+
+    def stamp_after_use(self, stamp: int, can_be_evicted: bool) -> int:
+        """Record a request for a key."""
+        age: int = self._age_of(stamp)
+        if age < _YOUNG:
+            return self.now | stamp & 15
+        if can_be_evicted and self.ticks - self._evicted_at < _WATCHED_TICKS:
+            self._hits.floats[self._cell_of(stamp, age)] += 1
+        return self.now | min((stamp & 15) + 1, _COUNTS - 1)
+
+    def stamp_of_new(self, identity: int, size_bytes: int) -> int:
+        """Record that a key was created; it inherits the count of its ghost."""
+        place: int = self._find_ghost(identity)
+        count: int = 0
+        if place >= 0:
+            count, self._ghosts.words[place] = self._ghosts.words[place] & 15, 0
+        self._advance(size_bytes)
+        return self.now | count
+
+    def stamp_of_loaded(self, count: int) -> int:
+        """For a key from a file or another node, whose age is unknown."""
+        return ((self.now >> 4) - _YOUNG & _TICK_MASK) << 4 | max(0, min(count, _COUNTS - 1))
+
+    # --- ghosts ----------------------------------------------------------------------------------
+
+    def fit_ghosts(self, size_bytes: int) -> None:
+        """Begin with an empty table if this one has less than half or more than twice the size."""
+        rows: int = size_bytes // (4 * _GHOSTS_IN_ROW)
+        if rows > 2 * self._rows or 2 * rows < self._rows:
+            self._ghosts = Numbers(rows * 4 * _GHOSTS_IN_ROW)
+            self._rows, self.ghost_bytes = rows, rows * 4 * _GHOSTS_IN_ROW
+
+    def _row_of(self, identity: int) -> int:
+        return ((identity >> 32) * self._rows >> 31) * _GHOSTS_IN_ROW
+
+    def _find_ghost(self, identity: int) -> int:
+        """The place of a key's ghost, or -1."""
+        row: int = self._row_of(identity)
+        mark: int = (identity & 0xFFFFFF) % 4095 + 1
+        place: int
+        for place in range(row, row + _GHOSTS_IN_ROW if self._rows else 0):
+            if self._ghosts.words[place] >> 20 == mark:
+                return place
+        return -1
+
+    def on_miss(self, identity: int) -> None:
+        """A key that is missing was read: that is a use of its ghost."""
+        place: int = self._find_ghost(identity)
+        ghost: int
+        if place >= 0:
+            ghost = self._ghosts.words[place]
+            stamp = self.stamp_after_use(_stamp_of_ghost(ghost), True)
+            self._ghosts.words[place] = _ghost_of(ghost >> 20, stamp)
+
+    def on_removal(self, identity: int, stamp: int, evicted_bytes: int) -> None:
+        """A key has gone; `evicted_bytes` is 0 unless it was evicted.
+
+        It replaces the least promising ghost of its row. After an eviction, that row is a sample.
+        """
+        row: int = self._row_of(identity)
+        worst: int = row
+        lowest: float = _WORTHLESS
+        weight: float = 0
+        place: int
+        ghost: int
+        age: int
+        worth: float
+        if evicted_bytes:
+            weight = self.ticks_since(self._evicted_at) * self._rows
+        for place in range(row, row + _GHOSTS_IN_ROW if self._rows else 0):
+            ghost = _stamp_of_ghost(self._ghosts.words[place])
+            age = self._age_of(ghost)
+            if not self._ghosts.words[place] or age >= _OLD:
+                worth = 0
+            elif age < _YOUNG:
+                worth = 1
+            else:
+                worth = self._sample(ghost, age, weight)
+            if worth < lowest:
+                lowest, worst = worth, place
+        if self._rows:
+            self._ghosts.words[worst] = _ghost_of((identity & 0xFFFFFF) % 4095 + 1, stamp)
+        if evicted_bytes:
+            self._evicted_at, self._evictions = self.ticks, self._evictions + 1
+            self.has_evicted = True
+            self._advance(evicted_bytes)
+            is_due = self.ticks - self._learned_at >= _WATCHED_TICKS
+            if is_due and self._evictions >= _LESSON_EVICTIONS:
+                self._learn()
+
+    # --- choosing --------------------------------------------------------------------------------
+
+    def ticks_since(self, census_at: float) -> float:
+        """The time that a census stands for."""
+        return max(0.0, min(self.ticks - census_at, _WATCHED_TICKS))
+
+    def _sample(self, stamp: int, age: int, weight: float) -> float:
+        """Count a key in the census; returns its promise."""
+        cell: int = self._cell_of(stamp, age)
+        self._exposure.floats[cell] += weight
+        return self._promise.floats[cell]
+
+    def rank_of(self, stamp: int, size_bytes: int, weight: float) -> int:
+        """How much a key deserves to be evicted, from 1 on; it stands for `weight` in the census.
+
+        The weight is a number of keys, multiplied by ticks.
+        """
+        age: int = self._age_of(stamp)
+        cost: float
+        rank: int
+        if age < _YOUNG:
+            return 1 + age
+        if age >= _OLD:
+            return _WORTHLESS
+        cost = 256 * min(self.size_cap, size_bytes) / self._sample(stamp, age, weight)
+        rank = int(min(cost, _WORTHLESS // 2))
+        return 1 + _YOUNG + rank
+
+    # --- learning --------------------------------------------------------------------------------
+
+    def _learn(self) -> None:
+        usual: Numbers = Numbers(8 * _GROUPS)
+        group: int
+        cell: int
+        hits: float
+        exposure: float
+        for group in range(_FIRST_GROUP, _GROUPS):
+            hits = exposure = 0
+            for cell in range(group, _COUNTS * _GROUPS, _GROUPS):
+                hits += self._hits.floats[cell]
+                exposure += self._exposure.floats[cell]
+            # Without data, the rate falls with the age, as LRU assumes.
+            guess = 0.1 / ((_first_age(group) + _first_age(group + 1)) / 2 + _YOUNG)
+            usual.floats[group] = _estimate(hits, exposure, guess)
+        for cell in range(0, _COUNTS * _GROUPS, _GROUPS):
+            self._learn_count(cell, usual)
+        for cell in range(_COUNTS * _GROUPS):
+            self._hits.floats[cell] *= 0.99
+            self._exposure.floats[cell] *= 0.99
+        self._learned_at, self._evictions, self.lessons = self.ticks, 0, self.lessons + 1
+
+    def _learn_count(self, row: int, usual: Numbers) -> None:
+        """The promise of each age: the best yield of keeping a key until any later age."""
+        stays: Numbers = Numbers(8 * _GROUPS)
+        rates: Numbers = Numbers(8 * _GROUPS)
+        group: int
+        until: int
+        seen: float = _PRIOR_HITS
+        expected: float = _PRIOR_HITS
+        # The share of the keys that have not been requested yet.
+        left: float = 1
+        gained: float
+        stayed: float
+        best: float
+        for group in range(_FIRST_GROUP, _GROUPS):
+            seen += self._hits.floats[row + group]
+            expected += self._exposure.floats[row + group] * usual.floats[group]
+        for group in range(_FIRST_GROUP, _GROUPS):
+            width = _first_age(group + 1) - _first_age(group)
+            rates.floats[group] = _estimate(
+                self._hits.floats[row + group],
+                self._exposure.floats[row + group],
+                usual.floats[group] * seen / expected,
+            )
+            left /= 1 + rates.floats[group] * width
+            stays.floats[group] = left * width
+        for group in range(_FIRST_GROUP, _GROUPS):
+            gained = stayed = best = 0
+            for until in range(group, _GROUPS):
+                gained += stays.floats[until] * rates.floats[until]
+                stayed += stays.floats[until]
+                best = max(best, gained / stayed)
+            self._promise.floats[row + group] = best
+
+
+def _estimate(hits: float, exposure: float, guess: float) -> float:
+    """A rate, which is the guess as long as there are few hits."""
+    return (hits + _PRIOR_HITS) / (exposure + _PRIOR_HITS / guess)
+
+
+def _ghost_of(mark: int, stamp: int) -> int:
+    return mark << 20 | stamp >> 8 << 4 | stamp & 15
+
+
+def _stamp_of_ghost(ghost: int) -> int:
+    return (ghost & 0xFFFF0) << 4 | ghost & 15

@@ -1,0 +1,155 @@
+"""Measures at which sizes an LRU cache would miss. This is written once for both cores.
+
+The keys whose hash is below a threshold are followed in the order of their last use, without their
+values, also after they were evicted. A read would hit if the keys that were used since the last use
+of its own fit into the memory: these bytes, divided by the sampling rate, are its *reuse distance*.
+"""
+
+from typing import Final
+
+from .numbers import Numbers
+
+__all__ = ["ReuseSample"]
+
+#: The keys that are followed. Each use takes a new position; when these run out, the gaps close.
+_FOLLOWED: Final = 8192
+_POSITIONS: Final = 2 * _FOLLOWED
+_HOME_MASK: Final = 2 * _POSITIONS - 1
+#: The threshold is compared with the highest 19 of the 63 bits of an identity.
+_HASHES: Final = 1 << 19
+_HASH_SHIFT: Final = 44
+#: The sizes are a quarter of the memory, and its doubles up to four times the memory.
+_SIZES: Final = 5
+
+
+class ReuseSample:
+    """The sampled keys of one node. The stores only report keys below `threshold`."""
+
+    threshold: int
+    #: How many reads were sampled.
+    reads: int
+    #: A quarter of the memory, in sampled bytes.
+    _quarter_bytes: float
+    #: By size: the estimated number of all misses.
+    _misses: Numbers
+    #: By position, from 1 on. The size of a key that has moved or gone is 0.
+    _identities: Numbers
+    _sizes: Numbers
+    #: A Fenwick tree of the sizes, and their sum.
+    _sums: Numbers
+    _total_bytes: int
+    _last: int
+    #: A hash table with the position of each identity.
+    _homes: Numbers
+
+    def __init__(self) -> None:
+        self.threshold = self.reads = self._total_bytes = self._last = 0
+        self._quarter_bytes = 0.0
+        self._misses = Numbers(8 * _SIZES)
+        self._identities = self._sizes = self._sums = self._homes = Numbers(0)
+
+    def fit(self, memory_bytes: float, key_bytes: float, span_bytes: float) -> None:
+        """Set the memory, and let the followed keys stand for about `span_bytes`."""
+        wanted: int = int(max(1.0, min(1.0, _FOLLOWED * key_bytes / span_bytes) * _HASHES))
+        if wanted > 2 * self.threshold or 4 * wanted < 3 * self.threshold:
+            if wanted > self.threshold:
+                # Nothing is known of the keys that are added, so all distances would be too short.
+                self._last = 0
+            self.threshold = wanted
+            self._close_gaps()
+        self._quarter_bytes = memory_bytes * self.threshold / _HASHES / 4
+
+    def take_misses(self) -> list[float]:
+        """The misses at each size since the last call."""
+        misses: Numbers = self._misses
+        size: int
+        self._misses, found = Numbers(8 * _SIZES), []
+        for size in range(_SIZES):
+            found += [misses.floats[size]]
+        return found
+
+    # --- what the stores report ------------------------------------------------------------------
+
+    def on_read(self, identity: int, is_hit: bool) -> None:
+        """A key was looked for."""
+        position: int = self._homes.words[self._home_of(identity)]
+        distance: float = self._total_bytes
+        size: int
+        if self._sizes.integers[position]:
+            position -= 1
+            while position:
+                distance -= self._sums.integers[position]
+                position &= position - 1
+        elif not is_hit:
+            distance = 2 * self._quarter_bytes * (1 << _SIZES) + 1
+        # A key that exists, but is not followed, is older than all that are.
+        self.reads += 1
+        for size in range(_SIZES):
+            if distance > self._quarter_bytes * (1 << size):
+                self._misses.floats[size] += _HASHES / (1.0 * self.threshold)
+
+    def on_use(self, identity: int, size_bytes: int) -> None:
+        """A key was read or written, and has this size; 0 if it was deleted or has expired."""
+        home: int = self._home_of(identity)
+        position: int = self._homes.words[home]
+        if position and (position == self._last or not size_bytes):
+            self._resize(position, size_bytes)
+        elif size_bytes:
+            if position:
+                self._resize(position, 0)
+            self._append(home, identity, size_bytes)
+            if self._last == _POSITIONS - 1:
+                self._close_gaps()
+
+    # --- the order of the keys -------------------------------------------------------------------
+
+    def _home_of(self, identity: int) -> int:
+        """Where the position of an identity is, or belongs."""
+        home: int = identity & _HOME_MASK
+        while self._homes.words[home]:
+            if self._identities.integers[self._homes.words[home]] == identity:
+                break
+            home = home + 1 & _HOME_MASK
+        return home
+
+    def _append(self, home: int, identity: int, size_bytes: int) -> None:
+        position: int = self._last + 1
+        before: int = self._last
+        self._last = self._homes.words[home] = position
+        self._identities.integers[position], self._sizes.integers[position] = identity, size_bytes
+        self._total_bytes += size_bytes
+        while before > position & position - 1:
+            size_bytes += self._sums.integers[before]
+            before &= before - 1
+        self._sums.integers[position] = size_bytes
+
+    def _resize(self, position: int, size_bytes: int) -> None:
+        more: int = size_bytes - self._sizes.integers[position]
+        self._sizes.integers[position] = size_bytes
+        self._total_bytes += more
+        while more and position <= self._last:
+            self._sums.integers[position] += more
+            position += position & -position
+
+    def _close_gaps(self) -> None:
+        """Begin again with the most recent keys that are below the threshold."""
+        identities: Numbers = self._identities
+        sizes: Numbers = self._sizes
+        last: int = self._last
+        first: int = last + 1
+        count: int = 0
+        identity: int
+        position: int
+        # A few more than planned, because the threshold is not always exact.
+        while first > 1 and count < _FOLLOWED + _FOLLOWED // 3:
+            first -= 1
+            if identities.integers[first] >> _HASH_SHIFT >= self.threshold:
+                sizes.integers[first] = 0
+            count += sizes.integers[first] > 0
+        self._identities, self._sizes = Numbers(8 * _POSITIONS), Numbers(8 * _POSITIONS)
+        self._sums, self._homes = Numbers(8 * _POSITIONS), Numbers(4 * (_HOME_MASK + 1))
+        self._last = self._total_bytes = 0
+        for position in range(first, last + 1):
+            identity = identities.integers[position]
+            if sizes.integers[position]:
+                self._append(self._home_of(identity), identity, sizes.integers[position])

@@ -1,0 +1,1 @@
+"""The misses of eviction policies, on traces of requests."""

@@ -1,0 +1,162 @@
+"""`python -m clustrio.tools.dev.bench.hits [TRACE ...]`: the misses of each policy, in percent.
+
+Each request reads a key, and writes it after a miss; first requests count as misses. A trace is a
+file (`traces.py` has the format) or the name of a made-up one; by default, all of these run. It
+needs Linux and a C compiler.
+"""
+
+import argparse
+import json
+import os
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from statistics import fmean, geometric_mean
+from typing import Any, Final
+
+from ....common.wire import CallError
+from ....local.server_process import StartError
+from ....observe.miss_ratio import maybe_curve
+from ..failover import render
+from ..measure import named_servers
+from .replay import Replayer
+from .traces import MADE_UP, Trace, fewest_misses, made_up, read_trace
+
+_COLUMNS: Final = ("redis:lru", "valkey:lru", "clustrio:lru", "clustrio:adaptive")
+#: Below this, the buffers of the one client would matter.
+_LIMIT_MIN_BYTES: Final = 1 << 20
+Row = dict[str, Any]
+
+
+def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="python -m clustrio.tools.dev.bench.hits", description=__doc__
+    )
+    add = parser.add_argument
+    add("traces", nargs="*", metavar="TRACE", help=f"a file, or one of {', '.join(MADE_UP)}")
+    add("--sizes", default="1,5,10,30", help="in percent of all keys (default: %(default)s)")
+    add(
+        "--column",
+        action="append",
+        metavar="SERVER:POLICY",
+        help=f"such as redis:lfu; the last two are compared (default: {' '.join(_COLUMNS)})",
+    )
+    add("--requests", type=int, default=1_000_000, help="of a made-up trace (default: a million)")
+    add(
+        "--curve",
+        action="store_true",
+        help="instead: what the last column's curve says of half and twice its size, and the truth",
+    )
+    form = parser.add_mutually_exclusive_group()
+    form.add_argument("--json", action="store_true", help="print a JSON object for each row")
+    form.add_argument("--markdown", action="store_true", help="print a table for a README")
+    return parser.parse_args(arguments)
+
+
+def _tell(text: str) -> None:
+    print(text, file=sys.stderr, flush=True)
+
+
+def _replay(column: str, server: Replayer, trace: Trace, limit_bytes: int) -> dict[str, str]:
+    _tell(f"{trace.name}, {limit_bytes / 1e6:.1f} MB: {column}")
+    return server.replay(trace, f"allkeys-{column.rpartition(':')[2]}", limit_bytes)
+
+
+def _misses(columns: Mapping[str, Replayer], trace: Trace, limit_bytes: int) -> Row:
+    return {
+        column: int(_replay(column, server, trace, limit_bytes)["keyspace_misses"])
+        / len(trace.requests)
+        for column, server in columns.items()
+    }
+
+
+def _predictions(columns: Mapping[str, Replayer], trace: Trace, limit_bytes: int) -> Row:
+    column, server = [*columns.items()][-1]
+    half, own, twice = (
+        maybe_curve(_replay(column, server, trace, round(multiple * limit_bytes)))
+        for multiple in (0.5, 1, 2)
+    )
+    if not (half and own and twice):
+        raise ValueError(f"{column} has no curve after {trace.name}")
+    said = dict(own.points)
+    pairs = {
+        "half": (said[0.5], half.now),
+        "same": (own.lru, own.now),
+        "twice": (said[2], twice.now),
+    }
+    return {
+        f"{name}, {kind}": ratio
+        for name, pair in pairs.items()
+        for kind, ratio in zip(("curve", "true"), pair, strict=True)
+    }
+
+
+def _measure(options: argparse.Namespace, columns: Mapping[str, Replayer]) -> Iterator[Row]:
+    for name in options.traces or MADE_UP:
+        trace = made_up(name, options.requests) if name in MADE_UP else read_trace(Path(name))
+        limits = {
+            float(size): limit_bytes
+            for size in options.sizes.split(",")
+            if (limit_bytes := int(float(size) / 100 * trace.footprint_bytes)) >= _LIMIT_MIN_BYTES
+        }
+        bounds = fewest_misses(trace, limits.values())
+        for (size, limit_bytes), bound in zip(limits.items(), bounds, strict=True):
+            row = {"trace": trace.name, "size": size}
+            if options.curve:
+                yield row | _predictions(columns, trace, limit_bytes)
+            else:
+                yield row | {"bound": bound} | _misses(columns, trace, limit_bytes)
+
+
+def _summary(rows: Sequence[Row], *, is_curve: bool) -> str:
+    names = [*rows[0]][2:]
+    if is_curve:
+        pairs = [*zip(names[::2], names[1::2], strict=True)]
+        errors = [abs(row[said] / row[true] - 1) for row in rows for said, true in pairs]
+        return (
+            f"The curve is off by {fmean(errors):.1%} on average, and {max(errors):.1%} at worst."
+        )
+    ratios = [row[names[-1]] / row[names[-2]] for row in rows]
+    return (
+        f"{names[-1]} has {geometric_mean(ratios):.3f} times the misses of {names[-2]} "
+        f"(geometric mean), and {max(ratios):.3f} times at worst."
+    )
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """The exit code is 0 whatever the figures are, and 1 if a measurement has failed."""
+    options = _parse(arguments)
+    os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
+    wanted = {column: column.rpartition(":")[0] for column in options.column or _COLUMNS}
+    rows: list[Row] = []
+    try:
+        with ExitStack() as stack:
+            servers = {
+                name: stack.enter_context(Replayer(command))
+                for name, command in named_servers([*dict.fromkeys(wanted.values())]).items()
+            }
+            columns = {column: servers[name] for column, name in wanted.items() if name in servers}
+            for row in _measure(options, columns):
+                rows.append(row)
+                if options.json:
+                    print(json.dumps(row), flush=True)
+    except (StartError, CallError, OSError, ValueError) as failure:
+        _tell(str(failure))
+        return 1
+    if rows and not options.json:
+        table = [
+            [
+                row["trace"],
+                f"{row['size']:g} %",
+                *(f"{100 * each:.1f}" for each in [*row.values()][2:]),
+            ]
+            for row in rows
+        ]
+        print(render([[*rows[0]], *table], is_markdown=options.markdown))
+        print(f"\n{_summary(rows, is_curve=options.curve)}")
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())

@@ -1,0 +1,91 @@
+"""Replays a trace against a real server, whose clocks run at the speed of the trace.
+
+LRU stamps seconds, and LFU decays by minutes, so a replay at full speed would mislead. A small
+preloaded library therefore moves the server's clocks ahead.
+"""
+
+import mmap
+import struct
+import subprocess
+import tempfile
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack, closing
+from pathlib import Path
+from typing import Final
+
+from .....node.client.nodes import fields_of
+from ....common.wire import Caller, CallError, encode
+from ....local.server_process import ServerProcess
+from .traces import KEY_BYTES, Trace
+
+#: The clock moves in this many steps.
+_STEPS: Final = 1000
+#: One call for each request, so that keys are evicted in between. No value crosses the network,
+#: because the buffers of a client count for `maxmemory`. Redis may refuse a write if its sample
+#: finds no key in a sparse table; that value is not cached then.
+_SCRIPT: Final = """
+if not redis.call('GET', KEYS[1]) then redis.pcall('SET', KEYS[1], string.rep('x', ARGV[1])) end
+return 1
+"""
+_AT_ONCE: Final = 1000
+_REPLY: Final = b":1\r\n"
+
+
+class Replayer(ExitStack):
+    """A server with virtual clocks, for one replay after the other."""
+
+    def __init__(self, command: Sequence[str]) -> None:
+        super().__init__()
+        folder = Path(self.enter_context(tempfile.TemporaryDirectory()))
+        library, file = folder / "clock.so", folder / "ahead"
+        source = Path(__file__).with_name("clock.c")
+        subprocess.run(["cc", "-O2", "-shared", "-fPIC", "-o", library, source, "-ldl"], check=True)
+        file.write_bytes(bytes(8))
+        self._ahead = self.enter_context(
+            mmap.mmap(self.enter_context(file.open("r+b")).fileno(), 8)
+        )
+        script = 'VIRTUAL_CLOCK="$0/ahead" LD_PRELOAD="$0/clock.so" exec "$@"'
+        self._command = ("sh", "-c", script, str(folder), *command)
+
+    def replay(self, trace: Trace, policy: str, limit_bytes: int) -> dict[str, str]:
+        """INFO stats afterwards. The limit is for the data: what an empty server takes is added."""
+        self._ahead[:] = bytes(8)
+        options = ("--maxmemory-policy", policy, "--latency-tracking", "no")
+        with (
+            ServerProcess(self._command, options) as server,
+            closing(Caller(server.port, 60)) as caller,
+        ):
+            empty_bytes = int(_info(caller, "memory")["used_memory"])
+            caller.call("CONFIG", "SET", "maxmemory", empty_bytes + limit_bytes)
+            digest = caller.call("SCRIPT", "LOAD", _SCRIPT)
+            assert isinstance(digest, bytes)
+            encoded = [
+                encode(["EVALSHA", digest, 1, f"{key:0{KEY_BYTES}}", size])
+                for key, size in enumerate(trace.sizes)
+            ]
+            began_s, ahead_s, count = time.monotonic(), 0.0, len(trace.requests)
+            for step in range(_STEPS):
+                ahead_s = max(ahead_s, trace.seconds * step / _STEPS - time.monotonic() + began_s)
+                struct.pack_into("q", self._ahead, 0, int(ahead_s * 1e9))
+                keys = trace.requests[step * count // _STEPS : (step + 1) * count // _STEPS]
+                for first in range(0, len(keys), _AT_ONCE):
+                    _exchange(caller, [encoded[key] for key in keys[first : first + _AT_ONCE]])
+            return _info(caller, "stats")
+
+
+def _exchange(caller: Caller, requests: Sequence[bytes]) -> None:
+    caller.socket.sendall(b"".join(requests))
+    replies = b""
+    while len(replies) < len(_REPLY) * len(requests):
+        if not (more := caller.socket.recv(1 << 16)):
+            raise ConnectionError("the server has closed the connection")
+        replies += more
+    if b"-" in replies:
+        raise CallError(replies.partition(b"-")[2].partition(b"\r")[0].decode())
+
+
+def _info(caller: Caller, section: str) -> dict[str, str]:
+    reply = caller.call("INFO", section)
+    assert isinstance(reply, bytes)
+    return fields_of(reply.decode())

@@ -1,0 +1,110 @@
+"""Traces of requests: the format of their files, made-up ones, and a bound for any policy.
+
+A file is text, which may be compressed with xz. Its first line is `seconds N`, the time over which
+the requests are spread evenly. Each other line is a request:
+
+    +200    for a key that is new, with a value of 200 bytes; keys are numbered 0, 1, 2 ...
+    17      for key 17 again
+"""
+
+import lzma
+from collections.abc import Callable, Hashable, Iterable, Mapping, Sequence
+from itertools import accumulate
+from pathlib import Path
+from random import Random
+from typing import Final
+
+from attrs import frozen
+
+#: The length of the name of a key, and what else a key costs.
+KEY_BYTES: Final = 16
+_OVERHEAD_BYTES: Final = 34
+
+
+@frozen
+class Trace:
+    name: str
+    seconds: float
+    #: The key of each request, and the size of each key's value.
+    requests: Sequence[int]
+    sizes: Sequence[int]
+
+    @property
+    def footprint_bytes(self) -> int:
+        """About the memory of all keys together."""
+        return sum(self.sizes) + len(self.sizes) * (KEY_BYTES + _OVERHEAD_BYTES)
+
+
+def read_trace(path: Path) -> Trace:
+    """Raises OSError, or ValueError for a file in another format."""
+    data = path.read_bytes()
+    words = (lzma.decompress(data) if path.suffix == ".xz" else data).split()
+    if words[:1] != [b"seconds"] or len(words) < 3:
+        raise ValueError("it does not begin with 'seconds N' and a request")
+    requests, sizes = [], list[int]()
+    for word in words[2:]:
+        if word.startswith(b"+"):
+            requests.append(len(sizes))
+            sizes.append(int(word))
+        elif 0 <= (key := int(word)) < len(sizes):
+            requests.append(key)
+        else:
+            raise ValueError(f"key {key} is requested before it has a size")
+    return Trace(path.name.partition(".")[0], float(words[1]), requests, sizes)
+
+
+def _zipf(rng: Random, keys: int, count: int) -> list[int]:
+    weights = list(accumulate(rank**-0.9 for rank in range(1, keys + 1)))
+    return rng.choices(range(keys), cum_weights=weights, k=count)
+
+
+def _twice(rng: Random, count: int) -> list[Hashable]:
+    """Each key returns once, soon after it has appeared."""
+    times = [
+        (key + wait, key) for key in range(count // 2) for wait in (0, rng.expovariate(200 / count))
+    ]
+    return [("twice", key) for _, key in sorted(times)]
+
+
+#: Each of these is hard for some policy. They take a generator and the number of requests.
+MADE_UP: Final[Mapping[str, Callable[[Random, int], Iterable[Hashable]]]] = {
+    "zipf": lambda rng, count: _zipf(rng, count // 5, count),
+    "uniform": lambda rng, count: rng.choices(range(count // 10), k=count),
+    "loop": lambda _, count: (index % (count // 20) for index in range(count)),
+    "scans": lambda rng, count: (
+        ("scan", index) if index * 20 // count % 4 == 3 else key
+        for index, key in enumerate(_zipf(rng, count // 10, count))
+    ),
+    "shifts": lambda rng, count: (
+        (index * 10 // count, key) for index, key in enumerate(_zipf(rng, count // 50, count))
+    ),
+    "recent": _twice,
+    "flips": lambda rng, count: (
+        *_zipf(rng, count // 10, count // 3),
+        *_twice(rng, count // 3),
+        *_zipf(rng, count // 10, count // 3),
+    ),
+}
+
+
+def made_up(name: str, count: int, value_bytes: int = 500) -> Trace:
+    """One of `MADE_UP`, which lasts an hour; the same each time."""
+    numbers: dict[Hashable, int] = {}
+    requests = [numbers.setdefault(key, len(numbers)) for key in MADE_UP[name](Random(1), count)]
+    return Trace(name, 3600, requests, [value_bytes] * len(numbers))
+
+
+def fewest_misses(trace: Trace, limits_bytes: Iterable[int]) -> list[float]:
+    """For each limit, a miss ratio that no policy can beat, not even one that knows the future.
+
+    A hit costs the size of its key for the time since the last request. The bound takes the
+    cheapest hits, until they fill the memory on average.
+    """
+    import numpy as np
+
+    keys = np.array(trace.requests)
+    order = np.argsort(keys, kind="stable")
+    is_again = keys[order[1:]] == keys[order[:-1]]
+    sizes = np.array(trace.sizes)[keys[order[1:]]] + KEY_BYTES
+    spent = np.cumsum(np.sort((np.diff(order) * sizes)[is_again]), dtype=float)
+    return [1 - int(np.searchsorted(spent, each * len(keys))) / len(keys) for each in limits_bytes]
