@@ -96,6 +96,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         items[:] = [item for item in items if not any(map(item.get_closest_marker, missing))]
     # Long runs on request must not be cut off by the time limit of ordinary tests.
     work = max(config.option.differential_steps, config.option.fuzz_inputs)
+    work = max(work, 100 * config.option.snapshots)
     if work > _WORK_DEFAULT_MAX:
         for item in items:
             if item.get_closest_marker("slow") is not None:

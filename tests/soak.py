@@ -30,7 +30,7 @@ JOBS: Final[Mapping[str, str]] = {
     "simulated clusters": "-m clustrio.tools sim --runs 300 --seed {seed}",
     "chaos on a real cluster": "-m clustrio.tools chaos run --seed {seed}",
     "crashes": f"{_PYTEST} --crash-rounds 20 tests/crash",
-    "broken input": f"{_PYTEST} --fuzz-inputs 20000 tests/fuzz",
+    "broken input": f"{_PYTEST} --fuzz-inputs 20000 --snapshots 1000 tests/fuzz",
     "comparison with redis-server": f"{_PYTEST} --differential-steps 40000 tests/differential",
     "memory safety of the core": "-m clustrio.tests.sanitized --seed {seed} --fuzz-inputs 20000",
     "generated values and plans": f"{_PYTEST} tests/slots tests/gossip tests/node",

@@ -29,8 +29,12 @@ def entries_reply(entries: list[Entry]) -> bytes:
 # --- groups ----------------------------------------------------------------------------------
 
 
-def maybe_group(db: Database, key: bytes, name: bytes) -> tuple[StreamValue, ConsumerGroup] | None:
+def maybe_group(
+    db: Database, key: bytes, name: bytes, *, only_reads: bool = False
+) -> tuple[StreamValue, ConsumerGroup] | None:
     """A stream and one of its groups; None if either doesn't exist."""
+    if not only_reads:
+        db.preserve_key(key)  # Unlike `for_write`, `get` counts hits, as Redis does here.
     value = db.get(key)
     if value is None:
         return None
@@ -40,9 +44,11 @@ def maybe_group(db: Database, key: bytes, name: bytes) -> tuple[StreamValue, Con
     return None if group is None else (value, group)
 
 
-def require_group(db: Database, key: bytes, name: bytes) -> tuple[StreamValue, ConsumerGroup]:
+def require_group(
+    db: Database, key: bytes, name: bytes, *, only_reads: bool = False
+) -> tuple[StreamValue, ConsumerGroup]:
     """A stream and one of its groups; raises an error if either doesn't exist."""
-    found = maybe_group(db, key, name)
+    found = maybe_group(db, key, name, only_reads=only_reads)
     if found is None:
         raise CommandError(
             b"NOGROUP No such key '%b' or consumer group '%b'"

@@ -230,7 +230,7 @@ def xinfo_consumers(session: Session, args: list[bytes]) -> bytes:
 def xpending(session: Session, args: list[bytes]) -> bytes:
     """Returns the pending entries of a group, as a summary or one by one."""
     if len(args) == 3:
-        _, group = require_group(session.db, args[1], args[2])
+        _, group = require_group(session.db, args[1], args[2], only_reads=True)
         return _pending_summary(session.encoder, group)
     if not 6 <= len(args) <= 9:
         raise SYNTAX
@@ -244,7 +244,7 @@ def xpending(session: Session, args: list[bytes]) -> bytes:
     count = integer_in(args[position + 2])
     start = parse_start(args[position])
     end = parse_end(args[position + 1])
-    _, group = require_group(session.db, args[1], args[2])
+    _, group = require_group(session.db, args[1], args[2], only_reads=True)
     consumer: Consumer | None = None
     if position + 3 < len(args):
         consumer = group.consumers.get(args[position + 3])

@@ -34,7 +34,7 @@ from .spool import Section, Spool
 LARGE_BYTES: Final = 128 * 1024
 #: The cursor rests while this much waits for the reader.
 AHEAD_BYTES: Final = 1024 * 1024
-#: Deleted values of about this size in all may wait to be written.
+#: Deleted values of this size in all may wait to be written, or about two that are larger.
 _KEPT_BYTES: Final = 4 * 1024 * 1024
 
 
@@ -284,9 +284,10 @@ class Snapshot:
     def _keep(self, large: _Large) -> None:
         """Let a value that nobody can change outlive its key, unless too many do so."""
         self._guarded.pop(id(large.value), None)
+        is_too_much = self._kept_bytes >= max(_KEPT_BYTES, large.size_bytes)
         large.is_kept = True
         self._kept_bytes += large.size_bytes
-        if large.size_bytes <= _KEPT_BYTES < self._kept_bytes - large.size_bytes:
+        if is_too_much:
             self._finish(large)
 
     def _continue(self, large: _Large) -> bool:

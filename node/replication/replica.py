@@ -163,7 +163,9 @@ class Handshake:
         if step is HandshakeStep.PSYNC:
             return self._on_psync(line)
         if step is HandshakeStep.PING:
-            if line[:1] != b"+" and not line.startswith((b"-NOAUTH", b"-NOPERM", b"-ERR oper")):
+            # A durable primary that cannot save still serves reads, but only with a quorum.
+            is_needed = self._member is not None and line.startswith(b"-MISCONF")
+            if not (is_needed or line.startswith((b"+", b"-NOAUTH", b"-NOPERM", b"-ERR oper"))):
                 raise LinkError(f"Error reply to PING from master: '{_text(line)}'")
             return self._introduce()
         if step is HandshakeStep.PRIMARY_ID:

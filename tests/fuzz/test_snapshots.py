@@ -30,7 +30,7 @@ from clustrio.node.persistence.replay import Replay
 from clustrio.slots.hashing import key_slot
 
 from ..differential.requests import Command
-from ..node.harness import MemoryNode
+from ..node.harness import MemoryNode, unobserved_node
 from ..support.engines import REDIS_8_8
 from ..support.servers import client_of
 from .extremes import KEYS, RULES, WITH_TYPES, draw_batches
@@ -247,17 +247,37 @@ def count(request: pytest.FixtureRequest) -> int:
 
 
 def test_a_file_shows_its_first_moment(seed: int, count: int) -> None:
-    loader = MemoryNode()
-    loader.observe(False)
+    loader = unobserved_node()
     for file, expected in _snapshots(seed, sorted(RULES), count):
         assert _load(loader, file) == _load(loader, expected)
         assert file[:9] == expected[:9] or not file.startswith(b"REDIS")
+
+
+@pytest.mark.parametrize("family", RULES)
+def test_no_command_changes_a_key_before_it_is_saved(family: str, seed: int, count: int) -> None:
+    """Each request meets a new snapshot; above, most find their keys saved by an earlier one."""
+    random, node, loader = Random(seed), unobserved_node(maxmemory="100kb"), unobserved_node()
+    node.session.may_block = False
+    keyspace, facts = node.machine.keyspace, SnapshotFacts()
+    for _ in range(count // 10):
+        node.call("FLUSHALL")
+        for batch in draw_batches(family, random, 40):
+            node.advance(1)
+            expected = b"".join(write_snapshot(keyspace, facts, checksum=False))
+            snapshot = node.machine.snapshots.begin(RdbLayout(facts, checksum=False), tuple)
+            node.receive(batch[0])
+            node.machine.chores["snapshot"].step(bool)
+            file = snapshot.take_batch(1 << 30)
+            # The order of keys may differ, and a database may be selected again.
+            assert file == expected or _load(loader, file) == _load(loader, expected), batch[0]
 
 
 @pytest.mark.redis_model
 def test_redis_loads_it(seed: int, count: int) -> None:
     options = ("--enable-debug-command", "yes", "--loglevel", "verbose")
     with REDIS_8_8.start(*options) as server, client_of(server) as client:
+        # The clock of the story is in the past, so fields of hashes would vanish at any time.
+        client.call("DEBUG", "SET-ACTIVE-EXPIRE", 0)
         path = Path(client.call("CONFIG", "GET", "dir").items[1].text.decode(), "dump.rdb")
         for file, expected in _snapshots(seed, _NATIVE, count // 5):
             digests = []

@@ -20,7 +20,8 @@ class NewIncrement:
         self.manifest = manifest.copy()
         self.name = self.manifest.begin_increment()
         self._temporary = os.path.join(directory, f"temp-{manifest.file_name}")
-        self._old = os.dup(old)
+        #: Its owner closes it only after the rewrite has been stopped, or after `install`.
+        self._old = old
         self._new: int | None = None
 
     def prepare(self) -> None:
@@ -45,7 +46,6 @@ class NewIncrement:
 
     def close(self) -> None:
         """Delete the files, unless they were installed."""
-        os.close(self._old)
         if self._new is not None:
             os.close(self._new)
             self._disk.discard(os.path.join(self._directory, self.name))

@@ -108,6 +108,33 @@ def test_old_values_wait_for_a_slow_reader_outside_of_memory(node: MemoryNode) -
     assert digest_of(snapshot) == before
 
 
+@pytest.mark.parametrize(
+    "words",
+    [
+        "XCLAIM s g other 0 1-0",
+        "XAUTOCLAIM s g other 0 0",
+        "XNACK s g FAIL IDS 1 1-0",
+        "XACKDEL s g IDS 1 1-0",
+    ],
+)
+def test_a_stream_is_saved_before_its_group_changes(node: MemoryNode, words: str) -> None:
+    for setup in ("XADD s 1-0 a b", "XGROUP CREATE s g 0", "XREADGROUP GROUP g me STREAMS s >"):
+        node.call(*setup.split())
+    snapshot = begin(node)
+    node.call("XPENDING", "s", "g")
+    assert snapshot.keys_done == 0
+    node.call(*words.split())
+    assert snapshot.keys_done == 1
+
+
+def test_only_a_few_deleted_values_are_kept_for_later(node: MemoryNode) -> None:
+    for number in range(4):
+        node.call("SET", number, bytes([number]) * 5_000_000)
+    snapshot = begin(node, compress=False)
+    node.call("DEL", *range(4))
+    assert snapshot.keys_done == 3
+
+
 class Unsavable(Value, name="unsavable"):
     def save(self) -> Iterator[int]:
         raise ValueError("a bug")

@@ -47,6 +47,24 @@ def test_the_whole_conversation() -> None:
     assert len(handshake.complaints) == 1
 
 
+def test_only_a_durable_member_follows_a_primary_that_cannot_save() -> None:
+    """Without a quorum, that primary would refuse reads, too."""
+
+    class Member:
+        def attachment(self) -> tuple[bytes, ...]:
+            return (b"attach",)
+
+    refusal = b"-MISCONF Redis is configured to save RDB snapshots"
+    ordinary, durable = new(resume=None), new(resume=None, member=Member())
+    ordinary.begin()
+    durable.begin()
+    with pytest.raises(LinkError, match="MISCONF"):
+        ordinary.on_line(refusal)
+    said = durable.on_line(refusal)
+    assert isinstance(said, bytes)
+    assert words("REPLCONF", "attach") in said
+
+
 def test_a_member_of_a_cluster_says_who_it_is() -> None:
     handshake = new(resume=None, node_id="e" * 40)
     handshake.begin()
