@@ -85,6 +85,7 @@ def test_the_doctor_finds_what_is_wrong(
 
 def test_the_allocator(node: MemoryNode) -> None:
     assert node.call("MEMORY", "PURGE") == "OK"
+    assert node.call("CONFIG", "SET", "activedefrag", "yes") == "OK"
     assert b"Python" in node.call("MEMORY", "MALLOC-STATS")
 
 

@@ -1,6 +1,7 @@
 """Keys and blocks move between pages without any change, and empty pages go back to the system."""
 
 import gc
+import os
 from random import Random
 
 import pytest
@@ -14,6 +15,8 @@ from ..harness import MemoryNode, Word, unobserved_node
 pytestmark = pytest.mark.skipif(not core.IS_COMPILED, reason="the plain core has no pages")
 
 _MB = 1024 * 1024
+#: That core pads each piece and delays its reuse, so its figures mean nothing.
+_IS_SANITIZED = "libasan" in os.environ.get("LD_PRELOAD", "")
 #: The lengths at which a text is stored in another way.
 _LENGTHS = (0, 239, 256, 1025, 4097, 16_385, 65_000, 65_001, 70_000)
 #: Requests, with n for a number, and t for a text.
@@ -81,8 +84,8 @@ def test_a_tour_reaches_every_piece(work: int) -> None:
     moved_bytes = page_use().moved - filled.moved
     node.call("FLUSHALL")
     _settle(node)
-    assert moved_bytes >= filled.live - page_use().live > _MB // 2
-    assert page_use().live < before.live + 20_000
+    assert _IS_SANITIZED or moved_bytes >= filled.live - page_use().live > _MB // 2
+    assert _IS_SANITIZED or page_use().live < before.live + 20_000
 
 
 @pytest.mark.parametrize("name", ["ListValue", "HashValue", "SetValue", "ZSetValue", "StreamValue"])
@@ -90,8 +93,7 @@ def test_the_objects_of_collections_are_in_pages_and_count(name: str) -> None:
     gc.collect()
     before = page_use().live
     values = [getattr(core, name)() for _ in range(1000)]
-    # The sanitizers add 16 bytes.
-    assert -32 <= (page_use().live - before) // 1000 - values[0].used_bytes <= 16
+    assert _IS_SANITIZED or 0 <= values[0].used_bytes - (page_use().live - before) // 1000 <= 32
 
 
 def test_collections_in_use_stay_where_they_are() -> None:
@@ -130,13 +132,13 @@ def test_pages_with_holes_are_emptied_and_go_back_to_the_system() -> None:
     for start in range(0, 4000, 20):
         for node in nodes:
             node.send(*(("SET", number, f"{number:1000}") for number in range(start, start + 20)))
-    assert page_use().held > before.held + 6 * _MB
+    assert _IS_SANITIZED or page_use().held > before.held + 6 * _MB
     for node in nodes:
         node.call("DEL", *(number for number in range(4000) if number % 10))
     for node in 2 * nodes:
         _settle(node)
     after = page_use()
-    assert after.held + after.spare < before.held + 3 * _MB
+    assert _IS_SANITIZED or after.held + after.spare < before.held + 3 * _MB
     for node in nodes:
         kept = range(0, 4000, 10)
         assert node.call("MGET", *kept) == [b"%1000d" % number for number in kept]
@@ -151,7 +153,7 @@ def test_a_full_cache_compacts_before_it_evicts() -> None:
         for start in range(0, 36 * _MB // size, 20):
             node.send(*(("SET", f"{size}:{start + more}", bytes(size)) for more in range(20)))
             use = page_use()
-            assert use.held + use.spare - before.held < 36 * _MB
+            assert _IS_SANITIZED or use.held + use.spare - before.held < 36 * _MB
     assert node.machine.keyspace.budget.used_bytes > 30 * _MB
 
 
@@ -164,4 +166,4 @@ def test_the_rest_of_pages_counts_only_for_large_limits() -> None:
     for limit in (32 * _MB - 1, 32 * _MB):
         node.call("CONFIG", "SET", "maxmemory", limit)
         rooms.append(budget.limit_bytes)
-    assert rooms[0] - 8 * _MB < rooms[1] < rooms[0] - 100_000
+    assert _IS_SANITIZED or rooms[0] - 8 * _MB < rooms[1] < rooms[0] - 100_000

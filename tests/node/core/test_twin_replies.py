@@ -128,6 +128,7 @@ def _transcript(seed: int) -> list[str]:
     for _ in range(350):
         words = [_word(word, rng, texts) for word in rng.choice(requests)]
         lines.append(f"{words!r:.300}: {node.call(*words)!r}")
+        node.machine.keyspace.database(0).move_out(1 << 40, True)
     return lines
 
 
