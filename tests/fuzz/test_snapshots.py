@@ -58,6 +58,7 @@ class _Story:
         self.random, self._families = random, families
         self.node = MemoryNode(maxmemory=_MAXMEMORY, maxmemory_policy="allkeys-lru")
         self.machine, self.keyspace = self.node.machine, self.node.machine.keyspace
+        self.node.session.may_block = False
         self._stream = self.machine.parts.make(Replay, ClientKind.MASTER)
         self._import: Import | None = None
         self._chosen = families
@@ -107,13 +108,13 @@ class _Story:
 
     def _run(self, batch: list[Command]) -> None:
         way = self.random.random()
-        self.node.session.may_block = False
         if way < 0.1:
             batch = [[b"MULTI"], *batch, [b"EXEC"]]
         elif way < 0.2:
             batch = [[b"EVAL", _CALL, b"0", *words] for words in batch]
         self.node.take_batches()
         assert b"internal error" not in self.node.receive(*batch)
+        self.node.session.may_block = False  # EXEC has allowed it again.
 
     def _expire(self) -> None:
         for key in self._some_keys():
