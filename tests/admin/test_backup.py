@@ -1,8 +1,11 @@
 """`backup` and `restore` lose nothing: they do all of it, or refuse."""
 
+import io
 import json
+import shutil
+import threading
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, redirect_stdout
 from pathlib import Path
 from typing import Any
 
@@ -10,18 +13,21 @@ import pytest
 
 from clustrio.node.formats.rdb import opcodes
 from clustrio.node.formats.rdb.lengths import encode_length, encode_string
-from clustrio.tools.admin import backup, cli
-from clustrio.tools.admin.connection import Connection
+from clustrio.tools.admin import cli, moment, places
+from clustrio.tools.dev.bench import backup as bench
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.node import Node
 
+from ..support.seaweedfs import start_seaweedfs
 from ..support.waiting import wait_for
-from .shell import admin, empty, slot_of
+from .shell import admin, empty, new_cluster, slot_of
 
 pytestmark = pytest.mark.slow
 
 #: The keys "b" and "a" belong to the first and the last shard.
 SLOT = slot_of("a")
+#: A busy machine must not add attempts.
+PATIENT = ("--max-pause", "60")
 LIBRARY = "#!lua name=shop\nredis.register_function('answer', function() return {} end)"
 
 
@@ -52,19 +58,27 @@ def in_database(node: Node, database: int, *words: str | int) -> Any:
         return caller.call(*words)
 
 
-def back_up_during(
-    change: Callable[[], object], seed: Node, folder: Path, monkeypatch: pytest.MonkeyPatch
-) -> int:
-    """The exit code of a backup, if something happens after its first snapshot."""
-    pieces, changes = backup.snapshot_pieces, [change]
+def back_up_with(
+    change: Callable[[], object], step: str, seed: Node, folder: Path, *words: str
+) -> tuple[int, dict[str, Any]]:
+    """The exit code and document of a backup, if something happens before a step of a shard."""
+    original, changes, lock = getattr(moment.Transfer, step), [change], threading.Lock()
 
-    def interrupted(connection: Connection, name: str) -> Iterator[bytes]:
-        yield from pieces(connection, name)
-        if changes:
-            changes.pop()()
+    def interrupted(transfer: moment.Transfer, *arguments: object) -> object:
+        with lock:
+            if changes:
+                changes.pop()()
+        return original(transfer, *arguments)
 
-    monkeypatch.setattr(backup, "snapshot_pieces", interrupted)
-    return cli.main(["backup", seed.address, str(folder)])
+    with pytest.MonkeyPatch.context() as patch, redirect_stdout(io.StringIO()) as out:
+        patch.setattr(moment.Transfer, step, interrupted)
+        patch.setattr(moment, "_REST_S", 0)
+        code = cli.main(["backup", seed.address, str(folder), "--json", *PATIENT, *words])
+    return code, json.loads(out.getvalue())
+
+
+def keys_in(document: dict[str, Any]) -> list[int]:
+    return [file["keys"] for file in document["files"]]
 
 
 def move(target: Node, way: str) -> None:
@@ -74,8 +88,8 @@ def move(target: Node, way: str) -> None:
 
 @pytest.mark.parametrize("way", ["atomic", "keys"])
 @pytest.mark.parametrize("returns", [False, True])
-def test_a_backup_fails_if_a_slot_moves(
-    cluster: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, way: str, returns: bool
+def test_a_backup_tries_again_if_a_slot_moves(
+    cluster: LocalCluster, tmp_path: Path, way: str, returns: bool
 ) -> None:
     first, last = cluster.nodes
 
@@ -84,14 +98,40 @@ def test_a_backup_fails_if_a_slot_moves(
         if returns:
             move(last, way)
 
-    code = back_up_during(change, first, tmp_path, monkeypatch)
+    code, saved = back_up_with(change, "prepare", first, tmp_path)
     if not returns:
         move(last, way)
-    assert (code, list(tmp_path.iterdir())) == (1, [])
+    assert (code, len(saved["pauses_ms"])) == (0, 2)
+    assert keys_in(saved) == ([1, 1] if returns else [2, 0])
 
 
-def test_a_move_that_is_open_or_undone_spoils_no_older_backup(
-    cluster: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_a_move_after_the_pause_does_no_harm(cluster: LocalCluster, tmp_path: Path) -> None:
+    first, last = cluster.nodes
+    code, saved = back_up_with(lambda: move(first, "keys"), "pieces", first, tmp_path)
+    move(last, "keys")
+    assert (code, len(saved["pauses_ms"]), keys_in(saved)) == (0, 1, [1, 1])
+
+
+def test_a_pause_that_is_broken_or_too_short_is_noticed(
+    cluster: LocalCluster, tmp_path: Path
+) -> None:
+    first = cluster.nodes[0]
+    admin("backup", first.address, tmp_path).must()
+
+    def change() -> None:
+        first.call("CLIENT", "UNPAUSE")
+        first.call("INCR", "b")
+
+    code, saved = back_up_with(change, "begin", first, tmp_path)
+    assert (code, len(saved["pauses_ms"])) == (0, 2)
+    before = {path: path.read_bytes() for path in tmp_path.iterdir()}
+    code, failed = back_up_with(list, "begin", first, tmp_path, "--max-pause", "0.00001")
+    assert (code, failed["error"]["next"]) == (1, "raise --max-pause")
+    assert {path: path.read_bytes() for path in tmp_path.iterdir()} == before
+
+
+def test_a_move_that_is_open_or_undone_spoils_no_backup(
+    cluster: LocalCluster, tmp_path: Path
 ) -> None:
     first, last = cluster.nodes
     admin("backup", first.address, tmp_path).must()
@@ -101,18 +141,19 @@ def test_a_move_that_is_open_or_undone_spoils_no_older_backup(
         first.call("CLUSTER", "SETSLOT", SLOT, "IMPORTING", last.node_id)
         last.call("CLUSTER", "SETSLOT", SLOT, "MIGRATING", first.node_id)
         last.call("MIGRATE", first.host, first.port, "a", 0, 60_000)
-        for words in (["backup"], ["restore", "--yes", "--replace"]):
+        for words in (["backup", "--timeout", "0.01"], ["restore", "--yes", "--replace"]):
             assert "is moving" in admin(*words, first.address, tmp_path).must(1).err
+        assert {path: path.read_bytes() for path in tmp_path.iterdir()} == before
         last.call("CLUSTER", "SETSLOT", SLOT, "STABLE")
         first.call("MIGRATE", last.host, last.port, "a", 0, 60_000)
         first.call("CLUSTER", "SETSLOT", SLOT, "STABLE")
 
-    assert back_up_during(change, first, tmp_path, monkeypatch) == 1
-    assert {path: path.read_bytes() for path in tmp_path.iterdir()} == before
+    code, saved = back_up_with(change, "prepare", first, tmp_path)
+    assert (code, len(saved["pauses_ms"]), keys_in(saved)) == (0, 2, [1, 1])
 
 
-def test_a_backup_fails_after_a_failover_and_a_restore_without_the_database(
-    cluster: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+def test_a_backup_follows_a_failover_and_a_restore_needs_the_database(
+    cluster: LocalCluster, tmp_path: Path
 ) -> None:
     in_database(cluster.nodes[1], 3, "SET", "a", 3)
     admin("backup", cluster.nodes[0].address, tmp_path / "old").must()
@@ -123,14 +164,77 @@ def test_a_backup_fails_after_a_failover_and_a_restore_without_the_database(
         assert primary.call("DBSIZE") == 0
         primary.call("SET", "a", 1)
         saved = admin("backup", primary.address, tmp_path / "old", "--from-replicas", "--json")
-        assert [file["keys"] for file in saved.must().document["files"]] == [1]
+        assert keys_in(saved.must().document) == [1]
+        assert f"-{replica.port}-" in saved.document["files"][0]["file"]
 
         def change() -> None:
             replica.call("CLUSTER", "FAILOVER", "TAKEOVER")
             wait_for(lambda: primary.role == "replica")
 
-        assert back_up_during(change, primary, tmp_path / "new", monkeypatch) == 1
-        assert list((tmp_path / "new").iterdir()) == []
+        code, document = back_up_with(change, "prepare", primary, tmp_path / "new")
+        assert (code, [file["port"] for file in document["files"]]) == (0, [replica.port])
+
+
+@pytest.fixture(params=["directory", "file", "s3"])
+def place(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[str]:
+    if request.param != "s3":
+        yield str(tmp_path) if request.param == "directory" else tmp_path.as_uri()
+        return
+    if shutil.which("weed") is None:
+        pytest.skip("SeaweedFS is not on PATH: conda-forge has the package seaweedfs")
+    with start_seaweedfs("backups") as variables, pytest.MonkeyPatch.context() as patch:
+        for name, value in variables.items():
+            patch.setenv(name, value)
+        yield "s3://backups/of/a-cluster"
+
+
+def test_a_series_of_backups(cluster: LocalCluster, place: str) -> None:
+    first = cluster.nodes[0]
+    assert "contains n" in admin("restore", first.address, place, "--yes").must(1).err
+    saved = []
+    for number in range(3):
+        first.call("SET", "b", number)
+        saved.append(admin("backup", first.address, place, "--keep", 2, "--json").must().document)
+    names = [each["directory"].rpartition("/")[2] for each in saved]
+    assert [each["deleted"] for each in saved] == [[], [], [names[0]]]
+    assert places.own_files(places.place_of(place), names[0]) == []
+    for source, value in ((saved[1]["directory"], b"1"), (place, b"2")):
+        admin("restore", first.address, source, "--yes", "--replace").must()
+        assert first.call("GET", "b") == value
+    places.place_of(place).delete(names[2], ["nodes.json"])
+    restored = admin("restore", first.address, place, "--yes", "--replace", "--json").must()
+    assert restored.document["backup"] == saved[1]["directory"]
+
+
+def test_only_complete_backups_count_and_only_their_files_are_deleted(tmp_path: Path) -> None:
+    names = [f"2026-01-0{day}T00-00-00.000Z" for day in range(1, 7)]
+    for name, is_complete in zip(names, (False, True, True, False, True, False), strict=True):
+        (tmp_path / name).mkdir()
+        (tmp_path / name / "redis-node-1.rdb").touch()
+        (tmp_path / name / ("nodes.json" if is_complete else "nodes.json.partial")).touch()
+    (tmp_path / names[1] / "notes.txt").touch()
+    assert places.prune(places.Directory(tmp_path), 2, names[4]) == [names[1], names[0]]
+    assert sorted(path.name for path in tmp_path.iterdir()) == names[1:]
+    assert [path.name for path in (tmp_path / names[1]).iterdir()] == ["notes.txt"]
+
+
+@pytest.mark.parametrize(
+    "kind", ["clustrio", pytest.param("redis", marks=pytest.mark.redis_server)]
+)
+def test_a_backup_under_load_and_during_a_move_shows_one_moment(
+    cluster: LocalCluster, tmp_path: Path, kind: str
+) -> None:
+    def run(*words: str) -> dict[str, Any]:
+        patience = PATIENT if words[0] == "backup" else ()
+        return admin(*words, *patience, "--json").must().document
+
+    with new_cluster(kind, 3, node_timeout_ms=30_000) as source:
+        for node in source.nodes:
+            node.call("CONFIG", "SET", "repl-diskless-sync-delay", 600)
+        bench.fill(source, 2000)
+        outcome = bench.trial(source, cluster, 2000, run, str(tmp_path), "keys")
+    assert outcome.missing_keys == 0
+    assert outcome.first - outcome.second in (0, 1), outcome
 
 
 def test_all_that_a_snapshot_holds_is_restored(cluster: LocalCluster, tmp_path: Path) -> None:
@@ -174,7 +278,7 @@ def test_all_that_a_snapshot_holds_is_restored(cluster: LocalCluster, tmp_path: 
     assert (first.call("DBSIZE"), first.call("FUNCTION", "LIST")) == (0, [])
 
 
-@pytest.mark.parametrize("flaw", ["exists", "cut", "missing", "count", "manifest", "type"])
+@pytest.mark.parametrize("flaw", ["exists", "cut", "other", "missing", "count", "manifest", "type"])
 def test_a_restore_refuses_before_it_changes_anything(
     cluster: LocalCluster, tmp_path: Path, flaw: str
 ) -> None:
@@ -189,6 +293,9 @@ def test_a_restore_refuses_before_it_changes_anything(
             last.call("SET", "a", 0)
         case "cut":
             file.write_bytes(file.read_bytes()[:-3])
+        case "other":
+            # A valid file of the same size, because zeros mean that it has no checksum of its own.
+            file.write_bytes(file.read_bytes()[:-8] + bytes(8))
         case "missing":
             file.unlink()
         case "count":
@@ -198,6 +305,10 @@ def test_a_restore_refuses_before_it_changes_anything(
         case _:
             value = bytes([opcodes.MODULE_2]) + encode_string(b"a", False) + encode_length(1 << 60)
             file.write_bytes(b"REDIS0009" + value + b"\x00\xff" + bytes(8))
+    if flaw in ("cut", "type"):
+        # As from redis-cli, which notes no sizes and checksums.
+        del rows[1]["bytes"], rows[1]["sha256"]
+        manifest.write_text(json.dumps(rows))
     refused = admin("restore", first.address, tmp_path, "--yes").must(1)
     assert "Traceback" not in refused.err
     assert first.call("DBSIZE") == 0

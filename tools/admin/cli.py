@@ -59,7 +59,7 @@ SUBCOMMANDS: Final[Mapping[str, Subcommand]] = {
     "diff": Subcommand("diff", "compare the users, settings and functions of all nodes"),
     "sync": Subcommand("sync", "give all nodes the users, settings and functions of one"),
     "import": Subcommand("import_keys", "move the keys of a standalone server into the cluster"),
-    "backup": Subcommand("backup", "save the data of every primary as RDB files"),
+    "backup": Subcommand("backup", "save one moment of the cluster as RDB files"),
     "restore": Subcommand("restore", "load a backup into a cluster of any shape"),
 }
 

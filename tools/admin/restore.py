@@ -3,12 +3,14 @@
 All databases, lifetimes, functions and indexes are restored; expired keys are left out. Nothing is
 changed if a file is damaged, if the cluster lacks a database or a type, or if it already has a key,
 unless --replace or --skip-existing is given. At the end, every key is looked up. RDB files from
-other tools work, too.
+other tools work, too. BACKUP is a file, or a directory or URL as for `backup`; of a series of
+backups, the newest is taken.
 """
 
 import argparse
 import json
 import secrets
+import tempfile
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
@@ -21,11 +23,12 @@ from ...slots.hashing import tag_of
 from ...slots.slotset import SlotSet
 from ..common.wire import Argument
 from . import definitions
-from .backup import NODES_FILE, PARTIAL, settled_owners
 from .connection import Connection
 from .definitions import readable
 from .failures import AdminError, ReplyError, UsageError
+from .moment import settled_owners
 from .options import access_of, add_action, seed_address
+from .places import NODES_FILE, PARTIAL, Bucket, checksum, newest, own_files, place_of
 from .screen import Report, Screen, count
 from .snapshots import Key, Snapshot
 from .topology import Cluster, Member
@@ -55,10 +58,16 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
     *seed, source = options.address
     if not seed:
         raise UsageError("HOST:PORT of the cluster and a backup directory or file are needed")
-    snapshots = _snapshots(Path(source))
-    with Cluster(seed_address(seed), access_of(options)) as cluster, ExitStack() as connections:
+    with ExitStack() as exits:
+        try:
+            source, path = _fetched(source, exits, screen)
+        except OSError as failure:
+            way_out = "check the path; files from an object store pass through TMPDIR"
+            raise AdminError(f"{failure.filename or source}: {failure.strerror}", way_out) from None
+        snapshots = _snapshots(path)
+        cluster = exits.enter_context(Cluster(seed_address(seed), access_of(options)))
         owners = settled_owners(cluster, "to take keys")
-        loader = _Loader(owners, snapshots, connections, options, screen)
+        loader = _Loader(owners, snapshots, exits, options, screen)
         screen.say(f"{count(len(snapshots), 'file')} to load ({loader.total_bytes:,} bytes)")
         loader.check()
         steps = definitions.plan(snapshots, loader.primaries, loader.replaces)
@@ -76,6 +85,7 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
     if foreign := sum(snapshot.foreign for snapshot in snapshots):
         screen.say(f"{foreign} left out, which were in slots that their nodes did not own")
     fields = {
+        "backup": source,
         "dry_run": options.dry_run,
         "keys": loader.done,
         "skipped": loader.skipped,
@@ -83,6 +93,27 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
         "foreign": foreign,
     }
     return Report(True, fields)
+
+
+def _fetched(source: str, exits: ExitStack, screen: Screen) -> tuple[str, Path]:
+    """The backup that is meant, and where its files are on this machine."""
+    place = place_of(source)
+    if folder := newest(place):
+        screen.say(f"the newest backup is {place.describe(folder)}")
+    if not isinstance(place, Bucket):
+        return place.describe(folder), place.path / folder
+    names = own_files(place, folder)
+    if NODES_FILE not in names:
+        raise AdminError(
+            f"{source} contains no complete backup", "use the URL that was given to 'backup'"
+        )
+    staging = Path(exits.enter_context(tempfile.TemporaryDirectory(prefix="clustrio-restore-")))
+    with screen.progress("downloading", len(names)) as advance:
+        for name in names:
+            with (staging / name).open("wb") as file:
+                file.writelines(place.read(folder, name))
+            advance(1, name)
+    return place.describe(folder), staging
 
 
 def _snapshots(source: Path) -> list[Snapshot]:
@@ -116,10 +147,14 @@ def _listed(nodes: Path) -> list[Snapshot]:
             raise ValueError("a slot was moving")
         if row.get("replicate") or not row["slots"]:
             continue
-        path = nodes.parent / row["file"] if "file" in row else None
+        path = nodes.parent / Path(row["file"]).name if "file" in row else None
         path = path or next(nodes.parent.glob(f"*{row['name']}.rdb"), None)
         if path is None or not path.is_file():
             raise ValueError(f"the file of {row['name']} is missing")
+        if row.get("bytes") not in (None, path.stat().st_size):
+            raise ValueError(f"{path.name} is damaged: it should have {row['bytes']} bytes")
+        if "sha256" in row and row["sha256"] != checksum(path):
+            raise ValueError(f"{path.name} is damaged: it has another checksum")
         slots = SlotSet.of_ranges(tuple(pair) for pair in row["slots"])
         snapshots.append(Snapshot(path, slots, row.get("keys")))
         covered |= slots

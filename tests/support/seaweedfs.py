@@ -1,0 +1,52 @@
+"""An S3 server of our own: SeaweedFS, in a temporary folder. CI lacks it, because it has 200 MB."""
+
+import os
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+from tempfile import TemporaryDirectory
+
+from clustrio.tools.local.ports import reserve_port
+
+from .waiting import wait_for
+
+_PARTS = ("master", "volume", "filer", "s3")
+
+
+@contextmanager
+def start_seaweedfs(bucket: str) -> Iterator[dict[str, str]]:
+    """A server with an empty bucket; yields the environment variables for its clients."""
+    with ExitStack() as exits:
+        folder = exits.enter_context(TemporaryDirectory(prefix="weed"))
+        ports = {}
+        for part in _PARTS:
+            # Each part also takes its port plus 10000, as a cluster node does.
+            reserved = reserve_port()
+            exits.callback(reserved.release)
+            ports[part] = reserved.port
+        variables = {
+            "AWS_ACCESS_KEY_ID": "tests",
+            "AWS_SECRET_ACCESS_KEY": "the-secret-of-the-tests",
+            "AWS_ENDPOINT_URL": f"http://127.0.0.1:{ports['s3']}",
+            "AWS_ALLOW_HTTP": "true",
+        }
+        words = [
+            *("weed", "server", "-s3", f"-dir={folder}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"),
+            *("-master.telemetry=false", "-master.peers=none", "-master.volumeSizeLimitMB=64"),
+            *("-volume.max=32", "-s3.port.iceberg=0"),
+            *(f"-{part}.port={port}" for part, port in ports.items()),
+        ]
+        log = Path(folder) / "log"
+        with log.open("wb") as file:
+            server = subprocess.Popen(
+                words, cwd=folder, stdout=file, stderr=file, env=os.environ | variables
+            )
+        exits.callback(server.wait)
+        exits.callback(server.kill)
+        wait_for(lambda: "Start Seaweed S3 API Server" in log.read_text() or server.poll())
+        assert server.poll() is None, log.read_text()
+        shell = ["weed", "shell", f"-master=127.0.0.1:{ports['master']}"]
+        create = f"s3.bucket.create -name {bucket}\n"
+        subprocess.run(shell, input=create, text=True, cwd=folder, check=True, timeout=60)
+        yield variables

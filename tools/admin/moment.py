@@ -1,0 +1,257 @@
+"""Begins snapshots that show one moment of the whole cluster.
+
+Writes pause on all primaries, each shard begins a snapshot as it does for a new replica, and writes
+resume. The nodes end the pause by themselves after its limit, even if this program is killed.
+
+The pause alone proves nothing: it can run out, another client can end it, and Redis may hand out a
+snapshot that began earlier. So each snapshot must have the replication offset that its primary had
+in the pause, and no slot may have moved from before the pause until after it. Otherwise, the
+attempt is repeated. Once all snapshots have begun, moves no longer matter.
+"""
+
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from contextlib import ExitStack, contextmanager, suppress
+from typing import Final, TypeVar
+
+from ...slots.hashing import SLOT_COUNT
+from .connection import Connection
+from .failures import AdminError, ReplyError, UnreachableError
+from .moving import jobs_of
+from .screen import Screen
+from .topology import Cluster, Member, require_reachable
+from .waiting import wait_until
+
+T = TypeVar("T")
+
+_ATTEMPTS_MAX: Final = 5
+#: The time that clients get to catch up between two pauses.
+_REST_S: Final = 1.0
+#: Primaries send a PING to their replicas during a pause, too. No write is this short.
+_PING_BYTES: Final = len(b"*1\r\n$4\r\nPING\r\n")
+_CATCH_UP_POLL_S: Final = 0.002
+_WAY_OUT: Final = (
+    "wait until the move is over, or finish it with 'clustrio cluster fix'; then try again"
+)
+
+
+class UnsettledError(AdminError):
+    """The cluster is changing or busy; that may pass."""
+
+
+def settled_owners(cluster: Cluster, purpose: str) -> list[Member]:
+    """The primaries with slots; raises AdminError unless each slot has one, and none is moving."""
+    owners = [node for node in cluster.primaries if node.line.slots]
+    require_reachable(owners, purpose)
+    for node in cluster.primaries:
+        jobs = jobs_of(node.connection) if node.is_reachable else []
+        moving = [*node.line.migrating, *node.line.importing]
+        moving += [slot for job in jobs if job.is_active for slot in job.slots]
+        if moving:
+            raise UnsettledError(f"slot {min(moving)} is moving, as {node.name} says", _WAY_OUT)
+    if missing := cluster.uncovered():
+        raise UnsettledError(
+            f"{len(missing)} slots have no owner", "repair them first: 'clustrio cluster fix'"
+        )
+    if sum(len(node.line.slots) for node in owners) > SLOT_COUNT:
+        raise UnsettledError("several primaries claim the same slots", _WAY_OUT)
+    return owners
+
+
+class Transfer:
+    """The snapshot of one shard, from its primary or a replica."""
+
+    def __init__(self, owner: Member, source: Member, timeout_s: float) -> None:
+        self.owner, self.source = owner, source
+        self.connection = Connection(
+            source.line.address, source.connection.access.within(timeout_s)
+        )
+        self.abandoned = threading.Event()
+        self._data = b""
+        self._paused_at: Mapping[str, str] = {}
+
+    def prepare(self) -> None:
+        """Connect. Without `capa eof`, the node does not wait for `repl-diskless-sync-delay`."""
+        # Durable shards refuse other replicas than their members.
+        self.connection.knows("REPLCONF", "rdb-only", 1)
+
+    def pause(self, limit_s: float) -> None:
+        self.owner.connection.call("CLIENT", "PAUSE", round(limit_s * 1000), "WRITE")
+        self._paused_at = self.owner.connection.info("replication")
+
+    def resume(self) -> None:
+        # The pause then ends by itself. If the node is still needed, the next step fails.
+        with suppress(UnreachableError, ReplyError):
+            self.owner.connection.call("CLIENT", "UNPAUSE")
+
+    def begin(self, deadline_s: float) -> None:
+        """Begin the snapshot; raises UnsettledError unless it shows the data of the pause."""
+        offset, name = int(self._paused_at["master_repl_offset"]), self.source.name
+        while self.source is not self.owner and not self._has_caught_up(offset):
+            if time.monotonic() > deadline_s:
+                raise UnsettledError(f"{name} is behind its primary", "leave out --from-replicas")
+            time.sleep(_CATCH_UP_POLL_S)
+        self.connection.send_only("PSYNC", "?", -1)
+        began_at = self._line(b"+FULLRESYNC ").rpartition(b" ")[2]
+        if began_at not in (b"%d" % offset, b"%d" % (offset + _PING_BYTES)):
+            raise UnsettledError(
+                f"the snapshot of {name} shows another moment than the pause",
+                "raise --max-pause, and run only one backup at a time",
+            )
+
+    def _has_caught_up(self, offset: int) -> bool:
+        own = self.source.connection.info("replication")
+        is_same_history = own["master_replid"] == self._paused_at["master_replid"]
+        return is_same_history and int(own["master_repl_offset"]) >= offset
+
+    def pieces(self) -> Iterator[bytes]:
+        """The RDB file."""
+        length = self._line(b"$")
+        if not length.isdigit():
+            raise self._refusal(length)
+        left = int(length)
+        while left:
+            piece, self._data = (self._data or self._receive())[:left], b""
+            left -= len(piece)
+            yield piece
+
+    def _line(self, start: bytes) -> bytes:
+        """The rest of the next line, which must begin with `start`."""
+        # While a node prepares its snapshot, it sends newlines to keep the connection alive.
+        while b"\n" not in (data := self._data.lstrip(b"\r\n")):
+            self._data = data + self._receive()
+        line, _, self._data = data.partition(b"\n")
+        if not line.startswith(start):
+            raise self._refusal(line)
+        return line.removeprefix(start).strip()
+
+    def _refusal(self, line: bytes) -> AdminError:
+        kind = UnsettledError if line.startswith(b"-NOMASTERLINK") else AdminError
+        return kind(
+            f"{self.source.name} sends no snapshot: {line.strip(b'-').decode('latin-1').strip()}",
+            "see the node's log; the account must be allowed to run PSYNC",
+        )
+
+    def _receive(self) -> bytes:
+        if self.abandoned.is_set():
+            raise AdminError(f"the snapshot of {self.source.name} was given up", "run it again")
+        return self.connection.receive()
+
+
+def side_by_side(transfers: Sequence[Transfer], work: Callable[[Transfer], T]) -> list[T]:
+    """Do something for all shards at once. The first failure, or Ctrl-C, ends the others."""
+    with ThreadPoolExecutor(len(transfers)) as pool:
+        futures = [pool.submit(work, transfer) for transfer in transfers]
+        try:
+            for future in as_completed(futures):
+                future.result()
+        except BaseException:
+            for transfer in transfers:
+                transfer.abandoned.set()
+            raise
+    return [future.result() for future in futures]
+
+
+class Moment:
+    """Finds a moment at which no slot moves, and all shards begin a snapshot."""
+
+    def __init__(
+        self, cluster: Cluster, screen: Screen, *, from_replicas: bool, timeout_s: float
+    ) -> None:
+        self._cluster = cluster
+        self._screen = screen
+        self._from_replicas = from_replicas
+        self._timeout_s = timeout_s
+        self._transfers: list[Transfer] = []
+        self._history: Mapping[str, object] = {}
+        #: How long writes waited in each attempt.
+        self.pauses_s: list[float] = []
+
+    @contextmanager
+    def snapshots(self, max_pause_s: float) -> Iterator[list[Transfer]]:
+        """The snapshots, which have begun; raises AdminError after some attempts."""
+        while True:
+            way_out = "finish open moves with 'clustrio cluster fix', or raise --timeout"
+            what = "the cluster is ready for a backup"
+            wait_until(self._complaint, what, self._timeout_s, self._screen, way_out)
+            with ExitStack() as connections:
+                for transfer in self._transfers:
+                    connections.enter_context(transfer.connection)
+                try:
+                    self._attempt(max_pause_s)
+                except UnsettledError as failure:
+                    if len(self.pauses_s) == _ATTEMPTS_MAX:
+                        text = f"{_ATTEMPTS_MAX} attempts have failed; in the last, {failure.text}"
+                        raise AdminError(text, failure.way_out) from None
+                    self._screen.note(f"trying again: {failure.text}")
+                else:
+                    yield self._transfers
+                    return
+            time.sleep(_REST_S)
+
+    def _complaint(self) -> str:
+        """Why a pause would be in vain. Moves come in series, so two looks must show the same."""
+        earlier, self._history = self._history, {}
+        try:
+            owners, self._history = self._look()
+        except UnsettledError as failure:
+            return failure.text
+        self._transfers = [Transfer(node, self._source(node), self._timeout_s) for node in owners]
+        for transfer in self._transfers:
+            saving = transfer.source.connection.info("persistence")
+            if "1" in (saving["rdb_bgsave_in_progress"], saving["aof_rewrite_in_progress"]):
+                return f"{transfer.source.name} is busy with another snapshot"
+        return "" if self._history == earlier else "slots or primaries have just changed"
+
+    def _look(self) -> tuple[list[Member], Mapping[str, object]]:
+        """The primaries, and for each what changes if keys pass between shards, even to and fro.
+
+        A primary that gets a slot or its role back takes a new epoch. A move that is given up
+        changes no epoch, but its keys return with RESTORE-ASKING, which is counted.
+        """
+        self._cluster.refresh()
+        owners = settled_owners(self._cluster, "for the backup")
+        return owners, {
+            node.node_id: (
+                node.line.slots,
+                node.line.config_epoch,
+                node.connection.info("server").get("run_id"),
+                node.connection.info("commandstats").get("cmdstat_restore-asking"),
+            )
+            for node in owners
+        }
+
+    def _source(self, primary: Member) -> Member:
+        for node in self._cluster.replicas_of(primary) if self._from_replicas else []:
+            link = node.is_reachable and node.connection.info("replication")
+            if link and link.get("master_link_status") == "up":
+                return node
+        return primary
+
+    def _attempt(self, limit_s: float) -> None:
+        transfers = self._transfers
+        side_by_side(transfers, Transfer.prepare)
+        started_s = time.monotonic()
+
+        def require_time() -> None:
+            if time.monotonic() - started_s >= limit_s:
+                raise UnsettledError(
+                    f"the snapshots did not begin within {limit_s:g} s", "raise --max-pause"
+                )
+
+        try:
+            side_by_side(transfers, lambda transfer: transfer.pause(limit_s))
+            require_time()
+            side_by_side(transfers, lambda transfer: transfer.begin(started_s + limit_s))
+            # A node that has never had a replica does not count its offset.
+            require_time()
+        finally:
+            side_by_side(transfers, Transfer.resume)
+            self.pauses_s.append(min(time.monotonic() - started_s, limit_s))
+        if self._look()[1] != self._history:
+            raise UnsettledError(
+                "slots have moved, or there was a failover or a restart",
+                "run it again when the cluster has settled",
+            )

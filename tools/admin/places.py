@@ -1,0 +1,163 @@
+"""Where backups are kept: in a directory, or in an object store.
+
+A place holds one backup, or a series of them in folders that are named by their time. A backup is
+complete if it has nodes.json, which is written last and deleted first. Other files are left alone.
+"""
+
+import hashlib
+import re
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
+from datetime import UTC, datetime, timedelta
+from pathlib import Path
+from typing import Final
+
+from .failures import AdminError
+
+NODES_FILE: Final = "nodes.json"
+#: Ends the name of a file until the whole backup is complete.
+PARTIAL: Final = ".partial"
+_DATED: Final = re.compile(r"\d{4}-\d\d-\d\dT\d\d-\d\d-\d\d\.\d{3}Z")
+_OWN_FILE: Final = re.compile(r"(nodes\.json|redis-node-[^/]*\.rdb)(\.partial)?")
+#: Each request has a time limit, so large files travel in parts. S3 allows 10,000 for a file.
+_PART_BYTES: Final = 8 << 20
+_PARTS_MAX: Final = 9000
+_ACCESS: Final = (
+    "check the bucket and the credentials; for S3, set AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY "
+    "and AWS_REGION, and for other servers AWS_ENDPOINT_URL, with AWS_ALLOW_HTTP=true if needed"
+)
+
+
+class Directory:
+    """A place on this machine. Its methods raise OSError."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+
+    def describe(self, folder: str) -> str:
+        return str(self.path / folder)
+
+    def names(self, folder: str) -> list[str]:
+        """The files and folders in a folder; "" is the place itself."""
+        path = self.path / folder
+        return [each.name for each in path.iterdir()] if path.is_dir() else []
+
+    def delete(self, folder: str, names: Iterable[str]) -> None:
+        for name in names:
+            (self.path / folder / name).unlink()
+        if not self.names(folder):
+            (self.path / folder).rmdir()
+
+
+class Bucket:
+    """A place in an object store. Its methods raise AdminError."""
+
+    def __init__(self, url: str) -> None:
+        try:
+            import obstore
+        except ImportError:
+            raise AdminError(
+                f"{url} needs a library for object stores", "pip install 'clustrio[cloud]'"
+            ) from None
+        self._url = url.rstrip("/")
+        self._failures = (obstore.exceptions.BaseError, OSError, ValueError)
+        with self._translating():
+            self._store = obstore.store.from_url(
+                url, retry_config={"max_retries": 6, "retry_timeout": timedelta(minutes=2)}
+            )
+
+    def describe(self, folder: str) -> str:
+        return f"{self._url}/{folder}".rstrip("/")
+
+    def names(self, folder: str) -> list[str]:
+        """The files and folders in a folder; "" is the place itself."""
+        with self._translating():
+            found = self._store.list_with_delimiter(folder or None)
+        paths = [*found["common_prefixes"], *(each["path"] for each in found["objects"])]
+        return [path.rpartition("/")[2] for path in paths]
+
+    def delete(self, folder: str, names: Iterable[str]) -> None:
+        with self._translating():
+            for name in names:
+                self._store.delete(f"{folder}/{name}")
+
+    def upload(self, path: Path, folder: str) -> None:
+        """Store a file, and read it back."""
+        part_bytes = max(_PART_BYTES, path.stat().st_size // _PARTS_MAX)
+        with self._translating():
+            self._store.put(f"{folder}/{path.name}", path, chunk_size=part_bytes, max_concurrency=4)
+        stored = hashlib.sha256()
+        for part in self.read(folder, path.name):
+            stored.update(part)
+        if stored.hexdigest() != checksum(path):
+            raise AdminError(
+                f"{self.describe(folder)}/{path.name} differs from what was sent", "run it again"
+            )
+
+    def read(self, folder: str, name: str) -> Iterator[bytes]:
+        path = f"{folder}/{name}".lstrip("/")
+        with self._translating():
+            total = self._store.head(path)["size"]
+            for start in range(0, total, _PART_BYTES):
+                end = min(start + _PART_BYTES, total)
+                yield bytes(self._store.get_range(path, start=start, end=end))
+
+    @contextmanager
+    def _translating(self) -> Iterator[None]:
+        try:
+            yield
+        except self._failures as failure:
+            # The other lines are for the authors of the library.
+            reason = str(failure).partition("\n\n")[0]
+            raise AdminError(f"{self._url}: {' '.join(reason.split())}", _ACCESS) from None
+
+
+Place = Directory | Bucket
+
+
+def place_of(text: str) -> Place:
+    return Bucket(text) if "://" in text else Directory(Path(text))
+
+
+def checksum(path: Path) -> str:
+    with path.open("rb") as file:
+        return hashlib.file_digest(file, "sha256").hexdigest()
+
+
+def dated_name() -> str:
+    """The folder for a backup of this moment."""
+    return f"{datetime.now(UTC):%Y-%m-%dT%H-%M-%S.%f}"[:-3] + "Z"
+
+
+def series(place: Place) -> list[str]:
+    """The dated folders, complete or not, newest first."""
+    return sorted(filter(_DATED.fullmatch, place.names("")), reverse=True)
+
+
+def own_files(place: Place, folder: str) -> list[str]:
+    """The files of a backup; nodes.json sorts first."""
+    return sorted(filter(_OWN_FILE.fullmatch, place.names(folder)))
+
+
+def newest(place: Place) -> str:
+    """The folder of the newest complete backup of a series; "" if there is none."""
+    return next((folder for folder in series(place) if NODES_FILE in place.names(folder)), "")
+
+
+def prune(place: Place, keep: int, latest: str) -> list[str]:
+    """Delete what is older than `keep` complete backups; returns the folders.
+
+    `latest` stays and counts in any case, even if the clock has jumped back.
+    """
+    deleted, kept = [], 1
+    for folder in series(place):
+        files = own_files(place, folder)
+        is_complete = NODES_FILE in files
+        if folder == latest or not files or (folder > latest and not is_complete):
+            continue
+        if kept < keep:
+            kept += is_complete
+        else:
+            place.delete(folder, files)
+            deleted.append(folder)
+    return deleted

@@ -1,0 +1,144 @@
+"""`python -m clustrio.tools.dev.bench.backup`: backups under load, and while slots move.
+
+A client raises two counters on two shards in turn, while slots move there and back. Each
+backup is restored into a cluster of another shape. It must have every key, and the second counter
+must be equal to the first, or one behind.
+"""
+
+import argparse
+import json
+import subprocess
+import sys
+import tempfile
+import threading
+import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+from typing import Any, Final
+
+from attrs import frozen
+
+from ....slots.hashing import key_slot
+from ...local.cluster import LocalCluster
+from .failover import render
+
+#: Keys of the first and the last of several shards, outside the slots that move.
+FIRST, SECOND = "b", "a"
+_MOVING: Final = "0-19"
+_PIPELINE: Final = 1000
+
+#: Runs `clustrio cluster ...`, and returns its JSON document.
+Admin = Callable[..., dict[str, Any]]
+
+
+@frozen
+class Outcome:
+    """One backup, as the restored cluster shows it."""
+
+    missing_keys: int
+    first: int
+    second: int
+    pauses_ms: list[int]
+    #: The longest that the client has waited for a reply during the backup.
+    longest_write_ms: int
+
+
+def fill(cluster: LocalCluster, keys: int) -> None:
+    for node in cluster.nodes[: cluster.primaries]:
+        slots = node.own_line().slots
+        names = [name for name in map(b"key:%d".__mod__, range(keys)) if key_slot(name) in slots]
+        with closing(node.connect()) as caller:
+            for start in range(0, len(names), _PIPELINE):
+                batch = [("SET", name, name * 8) for name in names[start : start + _PIPELINE]]
+                caller.send(*batch)
+                for _ in batch:
+                    caller.read()
+
+
+def trial(
+    cluster: LocalCluster, other: LocalCluster, keys: int, admin: Admin, place: str, way: str
+) -> Outcome:
+    """Back up a filled cluster and restore it into the other. Without a `way`, nothing moves."""
+    first, second = cluster.primary_of(FIRST), cluster.primary_of(SECOND)
+    assert first is not second
+    is_over, has_begun = threading.Event(), threading.Event()
+
+    def move() -> None:
+        for target in (second, first) if way else ():
+            words = ("--to", target.address, "--slot-ranges", _MOVING, "--way", way, "--yes")
+            admin("reshard", first.address, *words)
+
+    def count() -> float:
+        longest_s = 0.0
+        with closing(first.connect()) as one, closing(second.connect()) as two:
+            while not is_over.is_set():
+                for caller, key in ((one, FIRST), (two, SECOND)):
+                    started_s = time.monotonic()
+                    caller.call("INCR", key)
+                    longest_s = max(longest_s, time.monotonic() - started_s)
+                has_begun.set()
+        return longest_s
+
+    with ThreadPoolExecutor(2) as pool:
+        counting, moving = pool.submit(count), pool.submit(move)
+        try:
+            while not (counting.done() or has_begun.is_set()) or (
+                first.serves(0) and not moving.done()
+            ):
+                time.sleep(0.01)
+            saved = admin("backup", first.address, place)
+        finally:
+            is_over.set()
+        moving.result()
+    for node in other.nodes:
+        node.call("FLUSHALL")
+    admin("restore", other.nodes[0].address, place, "--yes")
+    one, two = (int(other.primary_of(key).text("GET", key)) for key in (FIRST, SECOND))
+    found = sum(node.integer("DBSIZE") for node in other.nodes)
+    return Outcome(keys + 2 - found, one, two, saved["pauses_ms"], round(counting.result() * 1000))
+
+
+def _admin(*words: str) -> dict[str, Any]:
+    command = [sys.executable, "-m", "clustrio.tools", "cluster", *words, "--json", "--quiet"]
+    ended = subprocess.run(command, capture_output=True, text=True, check=False)
+    if ended.returncode:
+        sys.exit(f"{words[0]} has failed: {ended.stdout}{ended.stderr}")
+    document: dict[str, Any] = json.loads(ended.stdout)
+    return document
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    parser = argparse.ArgumentParser(
+        prog="python -m clustrio.tools.dev.bench.backup", description=__doc__
+    )
+    add = parser.add_argument
+    add("--keys", type=int, default=60_000, help="(default: %(default)s)")
+    add("--place", help="such as s3://BUCKET/PATH (default: a temporary directory)")
+    add("--server", help="the redis-server or valkey-server to back up, instead of Clustrio")
+    add("--durable", action="store_true", help="back up durable shards")
+    add("--quick", action="store_true", help="one backup of each kind instead of five")
+    options = parser.parse_args(arguments)
+    # A server's default, for which backups must not wait.
+    directives = {"repl-diskless-sync-delay": "5"}
+    if options.durable:
+        directives |= {"cluster-durable": "yes", "appendonly": "yes"}
+    rows = [["slots move", "keys missing", "counters", "pauses (ms)", "longest write (ms)"]]
+    common: dict[str, Any] = {"mode": "processes", "relayed": False, "node_timeout_ms": 15_000}
+    with (
+        tempfile.TemporaryDirectory() as folder,
+        LocalCluster(3, 1, server=options.server, options=directives, **common) as cluster,
+        LocalCluster(2, 0, **common) as other,
+    ):
+        fill(cluster, options.keys)
+        for way in ("", "keys", "auto") * (1 if options.quick else 5):
+            found = trial(cluster, other, options.keys, _admin, options.place or folder, way)
+            counters, pauses = f"{found.first}, {found.second}", " ".join(map(str, found.pauses_ms))
+            cells = (way or "no", found.missing_keys, counters, pauses, found.longest_write_ms)
+            rows.append([*map(str, cells)])
+    print(render(rows, is_markdown=False))
+    return 0
+
+
+if __name__ == "__main__":
+    sys.exit(main())
