@@ -27,7 +27,7 @@ PIPELINE_MAX: Final = 1000
 _WAYS_OUT: Final = {
     "NOAUTH": "give the password: REDISCLI_AUTH, --pass or --askpass",
     "WRONGPASS": "check --user and the password",
-    "NOPERM": "use an account that may run CLUSTER, INFO and MIGRATE: --user",
+    "NOPERM": "use an account that may run this command: --user",
     "DENIED": "protected mode: connect from the node's own host, or set a password",
     "LOADING": "wait until the node has loaded its data set, then try again",
     "CLUSTERDOWN": "look with 'clustrio cluster check', repair with 'clustrio cluster fix'",

@@ -18,7 +18,7 @@ from typing import Final, TypeVar
 
 from ...slots.hashing import SLOT_COUNT
 from .connection import Connection
-from .failures import AdminError, ReplyError, UnreachableError
+from .failures import AdminError, UnreachableError
 from .moving import jobs_of
 from .screen import Screen
 from .topology import Cluster, Member, require_reachable
@@ -83,7 +83,7 @@ class Transfer:
 
     def resume(self) -> None:
         # The pause then ends by itself. If the node is still needed, the next step fails.
-        with suppress(UnreachableError, ReplyError):
+        with suppress(UnreachableError):
             self.owner.connection.call("CLIENT", "UNPAUSE")
 
     def begin(self, deadline_s: float) -> None:
