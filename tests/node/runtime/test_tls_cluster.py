@@ -79,8 +79,11 @@ def joining(options: list[str], *kinds: str) -> Iterator[list[Joining]]:
         yield nodes
 
 
-def test_nodes_meet_over_tls(options: list[str]) -> None:
+@pytest.mark.parametrize("secret", ["", "a-secret-inside-of-tls"])
+def test_nodes_meet_over_tls(options: list[str], secret: str) -> None:
     with joining(options, "yes", "yes") as ((_, other_port, first), (two, port, second)):
+        for client in (first, second):
+            assert client.call("CONFIG", "SET", "cluster-secret", secret).text == b"OK"
         first.call("CLUSTER", "MEET", "127.0.0.1", str(port.port))
         wait_for(lambda: states(first) == states(second) == ["connected"])
         second.call("CLUSTER", "ADDSLOTSRANGE", "0", "16383")
