@@ -65,7 +65,8 @@ def test_the_server_imports_nothing_that_is_not_declared() -> None:
 
 
 def test_the_tools_import_nothing_that_is_not_declared() -> None:
-    assert imported(*ALL) - declared() - {"clustrio"} - BROUGHT_ALONG - JSON == set()
+    in_extras = JSON | names_of([*EXTRAS["cloud"], *EXTRAS["vectors"]])
+    assert imported(*ALL) - declared() - {"clustrio"} - BROUGHT_ALONG - in_extras == set()
 
 
 def test_nothing_is_declared_that_is_not_imported() -> None:
