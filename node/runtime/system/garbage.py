@@ -7,7 +7,7 @@ and those that survive are excluded for good.
 
 import gc
 from collections.abc import Callable
-from typing import Final
+from typing import ClassVar, Final
 
 from ...data.chores import Chores
 from ...data.effects import Effects
@@ -21,10 +21,14 @@ def tune_garbage_collector() -> None:
     gc.collect()
     gc.freeze()
     gc.disable()
+    YoungGarbage.is_in_charge = True
 
 
 class YoungGarbage:
     """The chore that collects the young objects, if there are many."""
+
+    #: False in a program that embeds a node: its objects must not be excluded from collections.
+    is_in_charge: ClassVar[bool] = False
 
     def __init__(self, chores: Chores, effects: Effects) -> None:
         self._effects = effects
@@ -39,7 +43,7 @@ class YoungGarbage:
         stays near zero while millions of young values replace old ones, so changes count, too.
         """
         most = gc.get_count()[0] + abs(self._effects.dirty - self._counted_at)
-        return most if most > _ENOUGH and not gc.isenabled() else 0
+        return most if most > _ENOUGH and self.is_in_charge else 0
 
     def _step(self, is_time_up: Callable[[], bool]) -> bool:
         self._counted_at = self._effects.dirty

@@ -11,10 +11,11 @@ from ..harness import MemoryNode, unobserved_node
 
 
 @pytest.fixture
-def node() -> Iterator[MemoryNode]:
+def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[MemoryNode]:
     was_enabled = gc.isenabled()
     gc.disable()
     node = unobserved_node()
+    monkeypatch.setattr(YoungGarbage, "is_in_charge", True)
     YoungGarbage(node.machine.chores, node.machine.keyspace.effects)
     yield node
     gc.unfreeze()
@@ -35,5 +36,13 @@ def test_young_values_that_replace_old_ones_do_not_pile_up(node: MemoryNode) -> 
 
 def test_a_node_without_changes_does_not_look(node: MemoryNode) -> None:
     gc.collect(0)
+    node.tick()
+    assert not node.machine.chores["garbage_collection"].steps
+
+
+def test_a_program_that_only_pauses_the_collector_is_left_alone(node: MemoryNode) -> None:
+    YoungGarbage.is_in_charge = False
+    values: list[list[int]] = [[] for _ in range(20_000)]
+    node.machine.keyspace.effects.dirty += len(values)
     node.tick()
     assert not node.machine.chores["garbage_collection"].steps
