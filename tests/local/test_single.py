@@ -258,6 +258,42 @@ def test_reset_sets_the_clock_back_and_follows_a_shutdown(server: Server) -> Non
 
 
 @pytest.mark.slow
+def _start_endless_script(server: Server, first: str) -> socket.socket:
+    connection = socket.create_connection((server.host, server.port))
+    connection.sendall(f'EVAL "{first} while true do end" 0\r\n'.encode())
+    wait_for(lambda: "Slow script" in server.log())
+    return connection
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("first", ["", "redis.call('set', 'half', 1)"])
+def test_reset_stops_an_endless_script(first: str) -> None:
+    with Server(options={"busy-reply-threshold": 1}) as server:
+        with _start_endless_script(server, first):
+            server.reset()
+        assert server.client().dbsize() == 0
+        # The next script may take its time again.
+        slow = "local t = redis.call('time')[1] while redis.call('time')[1] - t < 2 do end return 1"
+        assert first or server.client().eval(slow, 0) == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_aof", [True, False])
+def test_close_keeps_nothing_of_an_endless_script(tmp_path: Path, *, has_aof: bool) -> None:
+    options = {"busy-reply-threshold": "1", "save": "3600 1"}
+    options["appendonly"] = "yes" if has_aof else "no"
+    with Server(tmp_path, options=options) as server:
+        server.client().set("before", 1)
+        with _start_endless_script(server, "redis.call('set', 'half', 1)"):
+            if has_aof:
+                server.close()
+            else:
+                with pytest.raises(LocalClusterError, match="not saved, because a script"):
+                    server.close()
+    with Server(tmp_path, options=options) as server:
+        assert server.client().keys() == ([b"before"] if has_aof else [])
+
+
 def test_a_server_that_is_never_closed_ends_with_its_program(tmp_path: Path) -> None:
     program = f"""
 import clustrio, os, sys

@@ -6,7 +6,9 @@ the caller, so neither is touched; a crash closes everything that the kernel wou
 
 import os
 import random
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Sequence
+from functools import cached_property
+from operator import attrgetter
 from time import monotonic
 from typing import Final
 
@@ -17,12 +19,14 @@ from ...node.config import Config
 from ...node.data.database import Database
 from ...node.dispatch.registry import Command, Flag
 from ...node.errors import CommandError
+from ...node.observe.traffic import all_commands
 from ...node.replication.shutdown import Shutdown, ShutdownOptions
 from ...node.runtime.server import Server
 from ...node.runtime.system.clock import set_clock
 from ...node.runtime.system.config_files import DiskFiles
 from ...node.runtime.system.disk import Disk
 from ...node.runtime.system.log import RedisLog
+from ...node.scripting.running import Running
 from ..observe.reports import Reporter
 from .errors import LocalClusterError
 from .scripted import ScriptedReplies
@@ -38,6 +42,9 @@ _CLEAR_SCRIPTS: Final = (b"SCRIPT FLUSH SYNC", b"FUNCTION FLUSH SYNC")
 #: Commands without keys that leave nothing behind but data, scripts and the state of a client.
 _HARMLESS_GROUPS: Final = ("connection", "generic", "pubsub", "scripting", "transactions")
 _HARMLESS: Final = ("command", "dbsize", "flushall", "flushdb", "info", "time")
+#: A script that has run for so long is stopped if the server is to be closed or reset.
+_SCRIPT_MAX_MS: Final = 1000
+_CALLS: Final = attrgetter("statistics.calls")
 
 
 def _quoted(value: str) -> str:
@@ -54,12 +61,6 @@ def _all_expired(database: Database) -> Iterable[bytes]:
         found |= dict.fromkeys(keys)
         left -= checked
     return found
-
-
-def _with_subcommands(commands: Mapping[bytes, Command]) -> Iterator[Command]:
-    for command in commands.values():
-        yield command
-        yield from command.subcommands.values()
 
 
 def _is_undone_by_clearing(command: Command) -> bool:
@@ -115,6 +116,11 @@ class LocalServer(Server):
         self.gossip_rng = random.Random(seed)
         self._own_process = own_process
         self._reporter: Reporter | None = None
+        #: Set by the thread that waits for `clear` or `save_for_shutdown`.
+        self.stops_scripts = False
+        #: Whether the data has some of the writes of a script that was stopped.
+        self._is_spoiled = False
+        self.machine.parts[Running].listeners.append(self._maybe_stop_script)
 
     def prepare(self, *, is_fresh: bool, reports: str = "") -> None:
         """Listen and read nodes.conf; `reports` receives the events of the gossip core."""
@@ -141,19 +147,41 @@ class LocalServer(Server):
         machine.keyspace.effects.deliver(is_one=False)
         self.plane.flush_awake()
 
+    def _maybe_stop_script(self, elapsed_ms: int) -> None:
+        """Do what SCRIPT KILL does, or SHUTDOWN NOSAVE if the script has written."""
+        if not self.stops_scripts or elapsed_ms < _SCRIPT_MAX_MS:
+            return
+        running = self.machine.parts[Running]
+        running.must_stop = True
+        if running.has_written:
+            running.abandon()
+            if not self._is_spoiled:
+                self._is_spoiled = True
+                options = ShutdownOptions(save=False, is_forced=True, is_now=True)
+                self.machine.parts[Shutdown].begin(options)
+
+    @cached_property
+    def _lasting_commands(self) -> list[Command]:
+        commands = all_commands(self.machine.gate)
+        return [each for each in commands if not _is_undone_by_clearing(each)]
+
+    @cached_property
+    def _script_commands(self) -> list[Command]:
+        return [each for each in all_commands(self.machine.gate) if each.spec.group == "scripting"]
+
     def clear(self) -> bool:
         """Remove all clients and data; False if that does not make the server as it was at first.
 
         This takes a tenth of the time of a restart, and is enough after most tests.
         """
         machine = self.machine
-        used = [each for each in _with_subcommands(machine.gate.commands) if each.statistics.calls]
-        if machine.clock.ahead_ms or not all(map(_is_undone_by_clearing, used)):
+        self.stops_scripts = False
+        if self._is_spoiled or machine.clock.ahead_ms or any(map(_CALLS, self._lasting_commands)):
             return False
         for connection in list(self.plane.connections.values()):
             self.plane.close(connection)
         set_clock(machine.clock)
-        has_scripts = any(each.spec.group == "scripting" for each in used)
+        has_scripts = any(map(_CALLS, self._script_commands))
         session = machine.connect("reset:0", "reset:0")
         try:
             # A password or `rename-command` may be in the way.
@@ -167,6 +195,10 @@ class LocalServer(Server):
 
     def save_for_shutdown(self) -> None:
         """Do what SHUTDOWN NOW does; raises LocalClusterError if the data cannot be saved."""
+        if self._is_spoiled:
+            if self.config.save and not self.config.appendonly:
+                raise LocalClusterError("the data was not saved, because a script did not end")
+            return
         try:
             self.machine.parts[Shutdown].begin(ShutdownOptions(is_now=True))
         except CommandError:

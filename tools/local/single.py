@@ -126,7 +126,7 @@ class Server:
     def close(self) -> None:
         """Stop the server, and close its blocking clients; may be called twice.
 
-        A program that ends does this by itself.
+        A program that ends does this by itself. A Lua script is stopped after one second.
         """
         atexit.unregister(self.close)
         node, self._node = self._node, None
@@ -231,7 +231,7 @@ class Server:
         if self._directory is not None:
             raise LocalClusterError(f"reset() would delete the data in {self.directory}")
         if node.thread.is_alive():
-            if node.run(lambda server: server.clear()):
+            if node.clear():
                 return
             node.end(in_order=False)
         for path in self.directory.iterdir():

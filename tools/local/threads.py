@@ -180,11 +180,17 @@ class NodeThread:
         if self.thread.is_alive():
             raise NodeDownError(f"{self._name} does not end")
 
+    def clear(self) -> bool:
+        """Remove all clients and data; False if it takes a restart to make it as it was."""
+        self._server.stops_scripts = True
+        return self.run(LocalServer.clear)
+
     def shut_down(self) -> None:
         """End it as SHUTDOWN does, which writes its data to the disk."""
         if self._failure is not None:
             self.thread.join(_END_TIMEOUT_S)
             return
+        self._server.stops_scripts = True
         try:
             self.run(LocalServer.save_for_shutdown)
         finally:
