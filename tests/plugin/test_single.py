@@ -47,3 +47,19 @@ def test_each_test_gets_a_clean_server_in_any_loop_and_worker(pytester: pytest.P
     result = pytester.runpytest_subprocess("-n", "2", "-W", "error::ResourceWarning")
     # anyio also runs its tests on trio, which redis-py cannot.
     result.assert_outcomes(passed=6, skipped=1)
+
+
+def test_the_server_is_loaded_from_its_usual_bytecode(
+    pytester: pytest.Pytester, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PYTEST_DISABLE_PLUGIN_AUTOLOAD", "1")
+    # pytest does this by itself if Clustrio was installed from a wheel.
+    pytester.makeconftest("import pytest; pytest.register_assert_rewrite('clustrio.slots')")
+    pytester.makepyfile("""
+        from clustrio.slots import hashing
+
+        def test_loader():
+            assert type(hashing.__loader__).__name__ == "SourceFileLoader"
+    """)
+    plugins = ("-p", "clustrio.tools.pytest_cluster.plugin")
+    pytester.runpytest_subprocess(*plugins).assert_outcomes(passed=1, warnings=0)

@@ -11,7 +11,6 @@ from attrs import define
 
 from ...node.errors import CommandError
 from ...slots.hashing import key_slot
-from ..common.parsing import did_you_mean
 from .errors import LocalClusterError
 
 if TYPE_CHECKING:
@@ -36,6 +35,9 @@ def reply_text(kind: str, slot: int | None, address: str) -> str:
     if kind in _TEXTS:
         return _TEXTS[kind]
     if kind.isupper() and " " not in kind:
+        # It loads argparse, which a server does not need at its start.
+        from ..common.parsing import did_you_mean
+
         # A single word is not an error text, but probably a misspelt name.
         names = ["ASK", "MOVED", *_TEXTS]
         hint = did_you_mean(kind, names)

@@ -4,6 +4,7 @@ Rules: loading it imports pytest and attrs only, nothing of a cluster; a cluster
 started when the first test asks for it. Names never shadow those of pytest-redis.
 """
 
+import sys
 import time
 from collections.abc import Callable, Generator
 from importlib import import_module
@@ -13,6 +14,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from . import factories, sentinels, single
+from .rewriting import PlainFinder
 from .settings import BEGAN_S, USED, add_settings
 from .stash import CLUSTERS, RESTORED, TIMELINES
 
@@ -33,6 +35,14 @@ redis_sentinel = sentinels.redis_sentinel()
 
 def pytest_addoption(parser: pytest.Parser) -> None:
     add_settings(parser)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_load_initial_conftests(early_config: pytest.Config) -> None:
+    """Act before a conftest.py can import a server."""
+    finder = PlainFinder()
+    sys.meta_path.insert(0, finder)
+    early_config.add_cleanup(lambda: sys.meta_path.remove(finder))
 
 
 def pytest_configure(config: pytest.Config) -> None:
