@@ -60,6 +60,7 @@ class AofSyncer:
         self._plane = plane
         self._files = files
         self._thread = Threads(plane, "fsync", 1)
+        self._is_closed = False
         #: The end of the file when the current fsync began.
         self._mark = (0, 0)
         self._position: Position | None = None
@@ -149,9 +150,11 @@ class AofSyncer:
         descriptors, files.retired = files.retired, []
         if files.descriptor is not None:
             descriptors.append(os.dup(files.descriptor))
-        self._thread.begin(
-            partial(_sync, files.disk, descriptors, files.unsynced_directory), self._on_synced
-        )
+        job = partial(_sync, files.disk, descriptors, files.unsynced_directory)
+        if self._is_closed:
+            self._on_synced(job(), None)
+        else:
+            self._thread.begin(job, self._on_synced)
 
     def _on_synced(self, result: tuple[str | None, int], bug: BaseException | None) -> None:
         if bug is not None:
@@ -185,4 +188,5 @@ class AofSyncer:
     def close(self) -> None:
         """Wait for the fsync thread. Later writes are synced in the main thread."""
         self._thread.close(waits=True)
+        self._is_closed = True
         self._files.holds_replies = False

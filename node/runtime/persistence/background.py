@@ -173,11 +173,11 @@ class BackgroundSaver:
             self._thread.begin(partial(os.close, descriptor), lambda *_: None)
 
     def close(self) -> None:
-        """Stop the run and the thread."""
-        self.stop()
+        """Stop the thread, and then the run, which must give it no more jobs."""
         thread, self._thread = self._thread, None
         if thread is not None:
             thread.close(waits=True)
+        self.stop()
 
 
 def reason_of(failure: BaseException) -> str:

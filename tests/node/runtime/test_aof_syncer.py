@@ -1,5 +1,6 @@
 """`appendfsync always`: only those who must wait for the disk do."""
 
+import math
 import threading
 from collections.abc import Iterator
 from pathlib import Path
@@ -10,6 +11,7 @@ import trio
 from clustrio.node.core import IS_COMPILED
 from clustrio.node.resp.encoder import OK
 from clustrio.node.runtime.clients.dataplane import DataPlane
+from clustrio.node.runtime.persistence import aof_files
 from clustrio.node.runtime.persistence.persistence import ServerPersistence
 from clustrio.node.runtime.system.disk import Disk
 from clustrio.node.runtime.system.log import RedisLog
@@ -96,3 +98,22 @@ def test_replies_that_wait_leave_when_the_policy_changes(
     assert ask(plane, writer, "SET key 2") == OK
     assert ask(plane, operator, "CONFIG SET appendfsync always") == OK
     assert ask(plane, writer, "SET key 3") == b""
+
+
+@pytest.mark.parametrize("request_", ["SET key 1", "BGSAVE"])
+def test_a_node_that_stops_begins_no_work_in_threads(
+    request_: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Its poller is closed first, so nobody would pick up the result."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setattr(aof_files, "_SYNC_EVERY_S", math.inf)
+    node = unobserved_node(appendonly="yes", appendfsync="everysec")
+    plane = DataPlane(node.machine)
+    files = ServerPersistence(node.machine, plane, RedisLog("log.txt"))
+    assert trio.run(files.load_at_start, lambda: None)
+    node.call(*request_.split())
+    monkeypatch.setattr(aof_files, "_SYNC_EVERY_S", 0)
+    plane.close_all()
+    files.close()
+    assert node.machine.persistence.synced_position == files.aof_position()
+    assert not [*tmp_path.glob("temp*")]
