@@ -60,6 +60,9 @@ class Wait:
         self.call: tuple[Command, list[bytes]] | None = None
         self.nanoseconds = 0
 
+    def on_hangup(self) -> None:
+        """The client's input has ended. Unless this ends the wait, its requests are dropped."""
+
     def __lt__(self, other: "Wait") -> bool:
         # Required by the heap of timeouts; the order of equal ones doesn't matter.
         return False

@@ -19,6 +19,17 @@ _SHARE: Final = 0.25
 _HIGH_BACKLOG_KEYS: Final = 1 << 40
 
 
+class _ValueWait(Wait):
+    """The client did not ask to wait, so it may hang up and still expect its writes to run."""
+
+    def __init__(self, hurry: Callable[[], None]) -> None:
+        super().__init__("paused", None, bytes, lambda: None)
+        self._hurry = hurry
+
+    def on_hangup(self) -> None:
+        self._hurry()
+
+
 class Snapshots:
     """The snapshots of one node; there is at most one at a time."""
 
@@ -34,6 +45,8 @@ class Snapshots:
         )
         #: When the next key is due, while `rdb-key-save-delay` is set.
         self._due_ns = self._delay_ns = 0
+        #: The ids of the clients that have hung up while they waited for this snapshot.
+        self._hung_up: set[int] = set()
 
     def connect(self, spill: Spill) -> None:
         """Set the temporary files of the node."""
@@ -47,6 +60,7 @@ class Snapshots:
             assert self.current.is_aborted or not self.current.is_walking
             self._step(bool)
         kernel = self._kernel
+        self._hung_up.clear()
         snapshot = self.current = Snapshot(kernel, layout, Spool(self.spill), large_bytes)
         self._on_step, self._gate.await_snapshot = on_step, self._postpone
         # Like a child process of Redis, it keeps the value with which it began.
@@ -88,7 +102,9 @@ class Snapshots:
         may_wait = session.may_block and session.kind not in (ClientKind.MASTER, ClientKind.REPLICA)
         if snapshot is None or not (may_wait and command.is_write and command.keys_of):
             return False
-        wait = Wait("paused", None, bytes, lambda: None)
+        if session.id in self._hung_up:
+            return False
+        wait = _ValueWait(partial(self._on_hangup, session))
         resume = partial(self._resume, session, wait)
         if not any(snapshot.hurry(session.db, key, resume) for key in command.keys_of(args)):
             return False
@@ -96,6 +112,11 @@ class Snapshots:
         self._clients.park(session, wait)
         self.wake()
         return True
+
+    def _on_hangup(self, session: Session) -> None:
+        """Run all of its requests now, because the first reply may end the connection."""
+        self._hung_up.add(session.id)
+        self._clients.unpark(session, b"")
 
     def _resume(self, session: Session, wait: Wait) -> None:
         if session.wait is wait:

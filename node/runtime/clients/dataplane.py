@@ -369,7 +369,8 @@ class DataPlane(DataPlaneBase):
             except (BlockingIOError, InterruptedError):
                 continue
             except OSError:
-                self.close(connection)
+                if not _resumes_on_hangup(connection.session):
+                    self.close(connection)
                 continue
             reads += 1
             if not data:
@@ -546,6 +547,8 @@ class DataPlane(DataPlaneBase):
 
     def _on_end(self, connection: Connection) -> None:
         """Handle the end of a client's input; its remaining output is sent first."""
+        if _resumes_on_hangup(connection.session):
+            return
         if connection.ended:
             self.close(connection)  # It takes no more, either.
         elif connection.rest or connection.session.has_more:
@@ -630,3 +633,11 @@ class DataPlane(DataPlaneBase):
     def held_count(self) -> int:
         """How many replies are held."""
         return 0 if self._loop.held is None else self._loop.held.count
+
+
+def _resumes_on_hangup(session: Session) -> bool:
+    """Whether its waiting requests run now. The poller then reports the end again."""
+    if session.wait is None:
+        return False
+    session.wait.on_hangup()
+    return session.wait is None

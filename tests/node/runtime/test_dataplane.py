@@ -8,6 +8,7 @@ import pytest
 
 from clustrio.node.core import IS_COMPILED
 from clustrio.node.dispatch.session import Session
+from clustrio.node.formats.rdb import RdbLayout, SnapshotFacts
 from clustrio.node.resp.encoder import OK
 from clustrio.node.runtime.clients.dataplane import DataPlane
 
@@ -412,3 +413,24 @@ def test_a_crowd_is_answered_each_by_itself() -> None:
     plane.close_all()
     for client in crowd:
         client.socket.close()
+
+
+@pytest.mark.parametrize("takes_replies", [True, False])
+def test_writes_that_wait_for_a_snapshot_run_although_their_client_hangs_up(
+    plane: DataPlane, clients: list[Client], takes_replies: bool
+) -> None:
+    machine, client, keys = plane.machine, clients[0], [b"a", b"b", b"c"]
+    fill = "for i = 1, 200 do redis.call('RPUSH', KEYS[1], string.rep('x', 1000)) end"
+    session = machine.connect("test:0", "test:0")
+    for key in keys:
+        machine.receive(session, encode_command(["EVAL", fill, 1, key]))
+    machine.snapshots.begin(RdbLayout(SnapshotFacts()), tuple)
+    client.send(b"".join(b"RPUSH %b last\r\n" % key for key in keys))
+    plane.serve(plane.poller.poll(0))
+    assert client.session.wait is not None
+    client.socket.shutdown(socket.SHUT_WR if takes_replies else socket.SHUT_RDWR)
+    for _ in range(2):
+        plane.serve(plane.poller.poll(0))
+    assert machine.receive(session, b"LLEN a\r\nLLEN b\r\nLLEN c\r\n") == b":201\r\n" * 3
+    assert client.heard() == (b":201\r\n" * 3 if takes_replies else b"")
+    assert client.session.transport is None
