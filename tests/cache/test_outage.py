@@ -10,6 +10,7 @@ import trio.testing
 from clustrio import Cache
 from clustrio.node.client.channel import Command, Reply
 from clustrio.slots.address import Address
+from clustrio.tools.cache import links
 from clustrio.tools.cache.errors import ServerError, UnavailableError
 from clustrio.tools.cache.links import LinkLostError, ServerLink
 from clustrio.tools.cache.servers import Servers
@@ -179,3 +180,29 @@ async def test_a_caller_who_leaves_does_not_take_the_answer_of_others_along() ->
         scopes[1].cancel()
         link.may_answer.set()
     assert counts == [1, 1, 1]
+
+
+async def test_a_frozen_primary_is_left_although_calls_end_before_it_is_given_up(
+    monkeypatch: pytest.MonkeyPatch, autojump_clock: trio.testing.MockClock
+) -> None:
+    class Wire(FakeWire):
+        is_frozen = False
+
+        def send(self, data: bytes) -> None:
+            if not self.is_frozen:
+                self.answer(b"+OK\r\n" * data.count(b"*"))
+
+    async def connected(host: str, port: int, tls: object) -> Wire:
+        wire = Wire()
+        wire.is_frozen = host == "frozen"
+        return wire
+
+    monkeypatch.setattr(links, "connected", connected)
+    async with anyio.create_task_group() as tasks:
+        servers = Servers(tasks, ["redis://frozen", "redis://successor"], 2.0, Watches())
+        try:
+            with pytest.raises(UnavailableError):
+                await servers.call(b"k", ["DEL", "k"])
+            assert await servers.call(b"k", ["DEL", "k"]) == [b"OK"]
+        finally:
+            servers.close()

@@ -163,6 +163,7 @@ class Servers:
         """
         use = use or (_WAITS if replicas else "")
         exchange = Exchange(self._topology, key_slot(key), *commands)
+        began_at = time.monotonic()
         with anyio.move_on_after(self._timeout_s, shield=shield):
             while isinstance(send := exchange.step, Send):
                 if send.pause_ms:
@@ -181,6 +182,9 @@ class Servers:
                     self._next_map_at = time.monotonic() + _MAP_INTERVAL_S
                     self._tasks.start_soon(self._learn, link)
         if not isinstance(exchange.step, Done):
+            # A frozen node accepts connections, and only the others know who has replaced it.
+            if self._answered_at.get(exchange.step.address, 0.0) < began_at:
+                self._topology.avoid(exchange.step.address)
             raise UnavailableError(f"no server answered within {self._timeout_s:g} s")
         for reply in exchange.step.replies:
             if isinstance(reply, hiredis.ReplyError):
