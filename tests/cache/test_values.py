@@ -8,13 +8,24 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta, timezone
 from decimal import Decimal
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Annotated, Any
 from uuid import UUID
 
 import pytest
-from pydantic import BaseModel, ConfigDict, Field, HttpUrl, SecretStr, computed_field
+from pydantic import (
+    AfterValidator,
+    BaseModel,
+    ConfigDict,
+    Field,
+    HttpUrl,
+    SecretStr,
+    computed_field,
+)
 
 from clustrio import ABSENT, Absent, Cache
+
+if TYPE_CHECKING:
+    from sqlite3 import Connection
 
 NOON = datetime(2026, 1, 2, 12, tzinfo=timezone(timedelta(hours=2)))
 
@@ -202,3 +213,36 @@ def test_blocking_methods_can_be_cached() -> None:
         Shop().product.forget(1)
         assert Shop().product.explain(1)[1] == "just loaded"
         assert list(inspect.signature(Shop().product).parameters) == ["id"]
+
+
+async def test_types_need_not_exist_yet_when_a_function_is_declared(
+    cache: Cache, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """As with `from __future__ import annotations`, and imports for the type checker."""
+
+    @dataclass
+    class Late:
+        id: int
+
+    @cache.of("late:{id}", ttl="1h")
+    async def late(id: "int | str", _database: "Connection | None" = None) -> "Late":
+        return Late(int(id))
+
+    with pytest.raises(TypeError, match=r"'Late' is not defined.*top level"):
+        await late(0)
+    monkeypatch.setitem(globals(), "Late", Late)
+    assert [await late(1), await late(1), await late("1")] == [Late(1)] * 3
+    assert late.stats.loads == 3
+
+
+async def test_a_model_without_a_declared_type_is_refused_with_advice(cache: Cache) -> None:
+    with pytest.raises(TypeError, match="declare its exact return type"):
+        await cache.of("untyped", ttl="1h")(returning(Any, Product(id=1)))()
+
+
+async def test_a_validator_must_not_change_what_it_has_validated(cache: Cache) -> None:
+    class Price(BaseModel):
+        cents: Annotated[int, AfterValidator(lambda dollars: dollars * 100)]
+
+    with pytest.raises(TypeError, match="changes each time"):
+        await cache.of("price", ttl="1h")(returning(Price, Price(cents=1)))()

@@ -14,6 +14,7 @@ from decimal import Decimal
 from enum import Enum
 from operator import attrgetter
 from string import Formatter
+from types import SimpleNamespace
 from typing import Final
 from uuid import UUID
 
@@ -118,14 +119,28 @@ def _is_ambiguous(text: str, is_mixed: bool) -> bool:
     return False
 
 
+def declared_type(function: Callable[..., object], name: str) -> typing.Any:
+    """The type of one argument or of "return"; raises NameError if it is not defined now."""
+    annotation = getattr(function, "__annotations__", {}).get(name, typing.Any)
+    return typing.get_type_hints(
+        SimpleNamespace(__annotations__={name: annotation}),
+        getattr(inspect.unwrap(function), "__globals__", {}),
+        {each.__name__: each for each in getattr(function, "__type_params__", ())},
+        include_extras=name == "return",
+    )[name]
+
+
 class Arguments:
     """The arguments of a function by name."""
 
     def __init__(self, function: Callable[..., object]) -> None:
         self._signature = inspect.signature(function)
-        types = typing.get_type_hints(function)
         #: With their declared types.
-        self.names = {name: types.get(name, typing.Any) for name in self._signature.parameters}
+        self.names: dict[str, object] = dict.fromkeys(self._signature.parameters, typing.Any)
+        for name in self.names:
+            # It may be imported only for the type checker.
+            with suppress(NameError):
+                self.names[name] = declared_type(function, name)
         self.is_method = next(iter(self.names), None) in ("self", "cls")
         kinds = {parameter.kind for parameter in self._signature.parameters.values()}
         self._may_be_positional = kinds <= _POSITIONAL

@@ -134,9 +134,13 @@ class Loader:
         except (msgspec.DecodeError, RecursionError) as failure:
             self._warn(f"what is no {codec.type_name}, so the cache cannot use it: {failure}")
             return value
-        # What needs hooks may have no equality, and NaN differs from itself.
-        is_equal = self._has_warned or codec.has_hooks or stored == value
-        if not is_equal and repr(stored) != repr(value):
+        # What needs hooks may have no equality.
+        if not (self._has_warned or codec.has_hooks or _is_same(stored, value)):
+            if not _is_same(codec.decode(codec.encode(stored)), stored):
+                raise codec.cannot_store(
+                    "it changes each time that it is validated",
+                    "let its validators keep a value that is valid already",
+                )
             self._warn(
                 "a value that changes when it is stored, and callers get the changed one: "
                 "declare its exact type, so that dates, tuples and classes come back as such"
@@ -147,3 +151,8 @@ class Loader:
         if not self._has_warned:
             self._has_warned = True
             LOG.warning("%s returns %s", self._codec.function_name, what)
+
+
+def _is_same(one: object, other: object) -> bool:
+    # NaN differs from itself.
+    return one == other or repr(one) == repr(other)

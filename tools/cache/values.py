@@ -7,18 +7,21 @@ Pydantic is imported only for types that come from it.
 import dataclasses
 import typing
 from collections.abc import Callable, Iterator
+from contextlib import suppress
 from types import UnionType
 from typing import Any, Final, Union
 
 import msgspec
 
 from .entries import Absent, decompressed_untrusted
+from .keys import declared_type
 
 Hook = Callable[[Any], Any]
 _ADVICE: Final = (
     "return a Pydantic model, a dataclass or built-in types, or give `of` two functions that "
     "convert it: encode=..., decode=..."
 )
+_HOOK_ADVICE: Final = "`encode` must return bytes or other built-in types"
 
 
 class Codec:
@@ -34,9 +37,17 @@ class Codec:
             raise TypeError("`encode` and `decode` belong together: give both")
         self.function_name = getattr(function, "__qualname__", repr(function))
         self.has_hooks = encode is not None
-        declared = Any if self.has_hooks else _stored_type(function)
-        self.type_name = declared.__name__ if type(declared) is type else repr(declared)
+        self._function = function
         self._to_plain, self._from_plain = encode, decode
+        self._unpack: Callable[[bytes | msgspec.Raw], object] | None = None
+        self.type_name = ""
+        # A method can return its own class, which does not exist yet.
+        with suppress(NameError):
+            self._prepare()
+
+    def _prepare(self) -> Callable[[bytes | msgspec.Raw], object]:
+        declared = Any if self.has_hooks else _stored_type(self._function)
+        self.type_name = declared.__name__ if type(declared) is type else repr(declared)
         try:
             if any(hasattr(kind, "__get_pydantic_core_schema__") for kind in _classes(declared)):
                 self._to_plain, self._from_plain = _pydantic_hooks(declared)
@@ -44,20 +55,30 @@ class Codec:
             _refuse_unknown(msgspec.inspect.type_info(declared), set())
             self._unpack = msgspec.msgpack.Decoder(declared).decode
         except TypeError as failure:
-            raise self._cannot_store(failure) from None
+            raise self.cannot_store(failure, _ADVICE) from None
+        return self._unpack
+
+    def _prepared(self) -> Callable[[bytes | msgspec.Raw], object]:
+        try:
+            return self._unpack or self._prepare()
+        except NameError as failure:
+            advice = "define or import that type at the top level of the module"
+            raise self.cannot_store(failure, advice) from None
 
     def encode(self, value: object) -> bytes:
         """The payload for a value; raises TypeError."""
+        self._prepared()
         try:
             return msgspec.msgpack.encode(
                 value if self._to_plain is None else self._to_plain(value)
             )
         except TypeError as failure:
-            raise self._cannot_store(failure) from failure
+            advice = _HOOK_ADVICE if self.has_hooks else f"declare its exact return type; {_ADVICE}"
+            raise self.cannot_store(failure, advice) from failure
 
     def decode(self, payload: bytes | msgspec.Raw) -> object:
         """A value as it was stored; raises DecodeError if it is of another type."""
-        value = self._unpack(decompressed_untrusted(payload))
+        value = self._prepared()(decompressed_untrusted(payload))
         if self._from_plain is None:
             return value
         try:
@@ -66,16 +87,16 @@ class Codec:
             # Any program may have written the key, and the hook cannot expect that.
             raise msgspec.DecodeError(f"{type(failure).__name__}: {failure}") from failure
 
-    def _cannot_store(self, failure: TypeError) -> TypeError:
-        advice = "`encode` must return bytes or other built-in types" if self.has_hooks else _ADVICE
+    def cannot_store(self, reason: object, advice: str) -> TypeError:
+        """The error for the values of this function."""
         return TypeError(
-            f"the cache cannot store what {self.function_name} returns ({failure}): {advice}"
+            f"the cache cannot store what {self.function_name} returns ({reason}): {advice}"
         )
 
 
 def _stored_type(function: Callable[..., object]) -> Any:
     """What the function says that it returns, without `Absent`."""
-    declared = typing.get_type_hints(function, include_extras=True).get("return", Any)
+    declared = declared_type(function, "return")
     if typing.get_origin(declared) in (Union, UnionType):
         kept = [each for each in typing.get_args(declared) if each is not Absent]
         return Union[tuple(kept)]  # noqa: UP007 - built when the program runs
