@@ -4,6 +4,7 @@ import shutil
 import socket
 import subprocess
 import sys
+import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -311,3 +312,39 @@ print(temporary.directory.exists(), temporary.directory)
     assert (existed, Path(folder).exists(), ended.stderr) == ("True", False, "")
     with Server(tmp_path) as server:
         assert server.client().get("k") == b"v"
+
+
+@pytest.mark.slow
+def test_a_forked_worker_keeps_no_port_folder_or_client(tmp_path: Path) -> None:
+    program = f"""
+import os, socket, clustrio
+kept = clustrio.Server({str(tmp_path)!r}).start()
+temporary = clustrio.Server().start()
+client = socket.create_connection((temporary.host, temporary.port), timeout=60)
+client.sendall(b"PING\\r\\n")
+client.recv(99)
+parent, worker = socket.socketpair()
+if os.fork() == 0:
+    parent.close()
+    worker.send(b"!")
+    worker.recv(1)
+    os._exit(0)
+parent.recv(1)
+temporary.reset()
+assert client.recv(99) == b""
+temporary.advance(1)
+temporary.reset()
+temporary.close()
+port = kept.port
+kept.close()
+clustrio.Server({str(tmp_path)!r}, port=port).start()
+"""
+    subprocess.run([sys.executable, "-c", program], timeout=90, check=True)
+
+
+def test_a_reset_leaves_no_thread_that_writes_files(server: Server) -> None:
+    before, client = {*threading.enumerate()}, server.client()
+    client.config_set("appendonly", "yes")
+    wait_for(lambda: not client.info()["aof_rewrite_in_progress"])
+    server.reset()
+    assert [each.name for each in {*threading.enumerate()} - before] == ["clustrio: the server"]

@@ -14,7 +14,7 @@ from .errors import LocalClusterError
 
 MARK: Final = ".clustrio"
 LOG_FILE: Final = "node.log"
-#: Waits for the end of its input, which comes when the parent process ends in any way.
+#: Waits for a line, or the end of its input, which comes when the parent process ends in any way.
 _WATCHER: Final = 'read _; rm -rf -- "$0"'
 
 
@@ -61,7 +61,6 @@ class ClusterFolder:
             return
         shutil.rmtree(self.path, ignore_errors=True)
         if self._watcher is not None:
-            assert self._watcher.stdin is not None
-            self._watcher.stdin.close()
-            self._watcher.wait()
+            # A forked process may keep the pipe open, so closing it would not be enough.
+            self._watcher.communicate(b"\n")
             self._watcher = None

@@ -15,6 +15,7 @@ import sys
 import tempfile
 from pathlib import Path
 from typing import Final
+from weakref import WeakSet
 
 from attrs import frozen
 
@@ -57,6 +58,7 @@ class ReservedPort:
             )
         self.port = port
         self._stack = contextlib.ExitStack()
+        _RESERVED.add(self)
         try:
             for number in (port, port + BUS_OFFSET) if has_bus else (port,):
                 self._hold(number)
@@ -96,6 +98,16 @@ class ReservedPort:
 
     def release(self) -> None:
         self._stack.close()
+
+
+def _release_copies() -> None:
+    """A forked process must not hold the ports when its parent has released them."""
+    for each in [*_RESERVED]:
+        each.release()
+
+
+_RESERVED: Final = WeakSet[ReservedPort]()
+os.register_at_fork(after_in_child=_release_copies)
 
 
 def reserve_port() -> ReservedPort:

@@ -4,8 +4,10 @@ Owns the difference to `clustrio-server`. Rules: the working directory and signa
 the caller, so neither is touched; a crash closes everything that the kernel would close.
 """
 
+import contextlib
 import os
 import random
+import socket
 from collections.abc import Iterable, Sequence
 from functools import cached_property
 from operator import attrgetter
@@ -70,6 +72,13 @@ def _is_undone_by_clearing(command: Command) -> bool:
         return False
     has_keys = spec.key_range[0] > 0 or Flag.MOVABLEKEYS in spec.flags
     return has_keys or spec.group in _HARMLESS_GROUPS or spec.full_name in _HARMLESS
+
+
+def _hang_up(each: socket.socket) -> None:
+    """End a socket for all processes: one that the program has forked keeps a copy of it open."""
+    # It may have ended already.
+    with contextlib.suppress(OSError):
+        socket.socket.shutdown(each, socket.SHUT_RDWR)
 
 
 class QuietFiles(DiskFiles):
@@ -179,6 +188,7 @@ class LocalServer(Server):
         if self._is_spoiled or machine.clock.ahead_ms or any(map(_CALLS, self._lasting_commands)):
             return False
         for connection in list(self.plane.connections.values()):
+            _hang_up(connection.socket)
             self.plane.close(connection)
         set_clock(machine.clock)
         has_scripts = any(map(_CALLS, self._script_commands))
@@ -210,16 +220,32 @@ class LocalServer(Server):
         else:
             await trio.sleep_forever()
 
+    def _hang_up_all(self) -> None:
+        clients = (each.socket for each in self.plane.connections.values())
+        for each in (*self.listeners, *self._bus_listeners, *clients):
+            _hang_up(each)
+
+    def request_stop(self, exit_code: int = 0) -> None:
+        for listener in self.listeners:
+            _hang_up(listener)
+        super().request_stop(exit_code)
+
+    def _shut_down(self) -> None:
+        self._hang_up_all()
+        super()._shut_down()
+
     def crash(self) -> None:
         """Close everything that a killed process would lose; call this when nothing is running any
         more.
         """
+        self._hang_up_all()
         for listener in self.listeners:
             self.plane.stop_listening(listener)
             listener.close()
         for listener in self._bus_listeners:
             listener.close()
         self.plane.close_all()
+        self.persistence.close(flushes=False)
         self.forget_files()
 
     def forget_files(self) -> None:

@@ -247,7 +247,7 @@ def _locked(folder: Path) -> Iterator[None]:
     """Keep other servers out of a folder, because two would damage each other's files."""
     if node_folders(folder):
         raise LocalClusterError(f"{folder} holds a cluster: choose another folder for a server")
-    descriptor = os.open(folder, os.O_RDONLY)
+    descriptor, owner = os.open(folder, os.O_RDONLY), os.getpid()
     try:
         try:
             fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
@@ -257,6 +257,9 @@ def _locked(folder: Path) -> Iterator[None]:
             ) from None
         yield
     finally:
+        if os.getpid() == owner:
+            # Closing is not enough while a forked process has a copy of the descriptor.
+            fcntl.flock(descriptor, fcntl.LOCK_UN)
         os.close(descriptor)
 
 

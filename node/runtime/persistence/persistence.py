@@ -422,11 +422,11 @@ class ServerPersistence:
                 return False
         return True
 
-    def close(self) -> None:
-        """Stop saving and close all files, when the node stops."""
+    def close(self, *, flushes: bool = True) -> None:
+        """Stop saving and close all files, when the node stops; a crash `flushes` nothing."""
         self.saver.close()
         self._syncer.close()
-        if self.files.descriptor is not None:
+        if flushes and self.files.descriptor is not None:
             self._flush_aof(True)
             self._syncer.note_position(is_last=True)
         self.files.close()
