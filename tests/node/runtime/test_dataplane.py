@@ -423,7 +423,7 @@ def test_writes_that_wait_for_a_snapshot_run_although_their_client_hangs_up(
     fill = "for i = 1, 200 do redis.call('RPUSH', KEYS[1], string.rep('x', 1000)) end"
     session = machine.connect("test:0", "test:0")
     for key in keys:
-        machine.receive(session, encode_command(["EVAL", fill, 1, key]))
+        machine.receive(session, encode_command([b"EVAL", fill.encode(), b"1", key]))
     machine.snapshots.begin(RdbLayout(SnapshotFacts()), tuple)
     client.send(b"".join(b"RPUSH %b last\r\n" % key for key in keys))
     plane.serve(plane.poller.poll(0))
