@@ -61,6 +61,7 @@ _GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
     },
     "Any cluster": {
         "cli": Subcommand(".cli.cli", "send commands, from a prompt or a script"),
+        "browse": Subcommand(".browse.cli", "see the data: what fills the memory, what is slow"),
         "cluster": Subcommand(".admin.cli", "inspect and change a cluster: create, check, fix ..."),
         "cache": Subcommand(".admin.cache_cli", "compare cached keys with their database"),
         "sentinel": Subcommand(".sentinel.cli", "watch a primary, and replace it when it fails"),

@@ -7,6 +7,7 @@ import pytest
 
 from clustrio.node.http.conversation import RefusalError, Request
 from clustrio.slots.slotset import SlotSet
+from clustrio.tools.common.web import PortGuard, refusal_response
 from clustrio.tools.laboratory.control.requests import (
     AddNode,
     Describe,
@@ -15,11 +16,9 @@ from clustrio.tools.laboratory.control.requests import (
     MoveSlots,
     NodeOrder,
     Order,
-    PortGuard,
     Say,
     SendRequests,
     read_request_untrusted,
-    refusal_response,
 )
 
 GUARD = PortGuard(7080, "secret")

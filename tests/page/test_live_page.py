@@ -5,9 +5,9 @@ from collections.abc import Iterator
 
 import pytest
 
+from clustrio.tools.common.web import can_be_seen
 from clustrio.tools.dev.browser import CHROMIUM, Browser
 from clustrio.tools.laboratory.control.port import ControlPort
-from clustrio.tools.laboratory.page.cli import can_be_seen
 from clustrio.tools.local.cluster import LocalCluster
 
 from .layout import check_layout, in_any_window, pick_with_keyboard

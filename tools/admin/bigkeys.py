@@ -14,7 +14,8 @@ from .scanning import Leaders, scanned
 from .screen import Json, Report, Screen, count, size
 from .topology import Member
 
-_MEASURES: Final = {
+#: For each type, the command that tells the length of a value, and its unit.
+MEASURES: Final = {
     b"string": ("STRLEN", "byte"),
     b"list": ("LLEN", "element"),
     b"set": ("SCARD", "member"),
@@ -54,7 +55,7 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
     documents: dict[str, Json] = {}
     for name, kind in sorted(kinds.items()):
         word = name.decode(errors="replace")
-        unit = "byte" if options.memory else _MEASURES.get(name, ("", "byte"))[1]
+        unit = "byte" if options.memory else MEASURES.get(name, ("", "byte"))[1]
         ordered = kind.biggest.ordered()
         screen.say(
             f"{word}: {count(kind.keys, 'key')}, {_amount(kind.total, unit)}, "
@@ -92,10 +93,10 @@ def _measure(
         if not isinstance(name, bytes) or name == b"none":
             # The key was deleted after the scan.
             continue
-        if options.memory or name not in _MEASURES:
+        if options.memory or name not in MEASURES:
             commands.append(("MEMORY", "USAGE", key))
         else:
-            commands.append((_MEASURES[name][0], key))
+            commands.append((MEASURES[name][0], key))
         measured.append((key, name))
     for (key, name), amount in zip(measured, node.connection.replies(commands), strict=True):
         if isinstance(amount, int):

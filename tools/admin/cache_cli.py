@@ -29,4 +29,4 @@ def make_parser() -> argparse.ArgumentParser:
 def main(arguments: Sequence[str]) -> int:
     options = make_parser().parse_args(arguments)
     screen = Screen("clustrio cache", is_json=options.json, is_quiet=options.quiet)
-    return run_reported(options.command, verify, options, screen)
+    return run_reported(options.command, verify.run, options, screen)

@@ -8,7 +8,7 @@ there is a problem, 2 wrong usage.
 import argparse
 import os
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
 from typing import Final, Protocol
 
@@ -98,7 +98,7 @@ def main(arguments: Sequence[str]) -> int:
         return USAGE
     options = parser_of(name).parse_intermixed_args(rest)
     screen = Screen(is_json=options.json, is_quiet=options.quiet)
-    return run_reported(name, _module_of(name), options, screen)
+    return run_reported(name, _module_of(name).run, options, screen)
 
 
 def _module_of(name: str) -> SubcommandModule:
@@ -119,11 +119,14 @@ def parser_of(name: str) -> Parser:
 
 
 def run_reported(
-    name: str, module: SubcommandModule, options: argparse.Namespace, screen: Screen
+    name: str,
+    run: Callable[[argparse.Namespace, Screen], Report],
+    options: argparse.Namespace,
+    screen: Screen,
 ) -> int:
     """Run a subcommand, and report what goes wrong; returns the exit code."""
     try:
-        report = module.run(options, screen)
+        report = run(options, screen)
         screen.finish(name, report)
         return 0 if report.is_well else 1
     except UsageError as failure:

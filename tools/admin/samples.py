@@ -1,6 +1,7 @@
 """What each node of a cluster does at a moment and between two: requests, hits, memory, lag."""
 
 import time
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 
@@ -26,13 +27,18 @@ class Sample:
         return int(text) if text.lstrip("-").isdigit() else 0
 
     @property
+    def calls(self) -> Counter[str]:
+        """The number of requests by command, without those of monitoring tools."""
+        found = Counter[str]()
+        for name, value in self.info.items():
+            if name.startswith("cmdstat_") and not name.startswith(OWN_COMMANDS):
+                command = name.removeprefix("cmdstat_").partition("|")[0]
+                found[command] += int(value.removeprefix("calls=").partition(",")[0])
+        return found
+
+    @property
     def requests(self) -> int:
-        """The total number of requests, without those of monitoring tools."""
-        return sum(
-            int(value.removeprefix("calls=").partition(",")[0])
-            for name, value in self.info.items()
-            if name.startswith("cmdstat_") and not name.startswith(OWN_COMMANDS)
-        )
+        return self.calls.total()
 
     @property
     def offset(self) -> int:
@@ -41,12 +47,16 @@ class Sample:
         return self.number("slave_repl_offset" if is_replica else "master_repl_offset")
 
     @property
+    def keys_by_database(self) -> dict[int, int]:
+        return {
+            int(name[2:]): int(value.partition("keys=")[2].partition(",")[0] or 0)
+            for name, value in self.info.items()
+            if name.startswith("db") and name[2:].isdigit()
+        }
+
+    @property
     def keys(self) -> int:
-        total = 0
-        for name, value in self.info.items():
-            if name.startswith("db") and name[2:].isdigit():
-                total += int(value.partition("keys=")[2].partition(",")[0] or 0)
-        return total
+        return sum(self.keys_by_database.values())
 
 
 @frozen

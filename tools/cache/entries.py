@@ -114,7 +114,9 @@ def compressed(payload: bytes) -> bytes:
     return msgspec.msgpack.encode(msgspec.msgpack.Ext(_COMPRESSED, zlib.compress(payload, 1)))
 
 
-def decompressed_untrusted(payload: bytes | msgspec.Raw) -> bytes | msgspec.Raw:
+def decompressed_untrusted(
+    payload: bytes | msgspec.Raw, bytes_max: int = _PAYLOAD_BYTES_MAX
+) -> bytes | msgspec.Raw:
     """The payload that was stored; raises DecodeError if it is damaged."""
     if memoryview(payload)[0] not in _EXTENSIONS:
         return payload
@@ -123,7 +125,7 @@ def decompressed_untrusted(payload: bytes | msgspec.Raw) -> bytes | msgspec.Raw:
         return payload
     stream = zlib.decompressobj()
     try:
-        data = stream.decompress(found.data, _PAYLOAD_BYTES_MAX)
+        data = stream.decompress(found.data, bytes_max)
     except zlib.error as failure:
         raise msgspec.DecodeError(f"not compressed by this library: {failure}") from None
     if not stream.eof:
@@ -147,11 +149,16 @@ def loading(token: bytes, left_ms: int) -> Entry:
     return Entry(Kind.LOADING, token, left_ms, True, Body())
 
 
+def is_entry(data: bytes) -> bool:
+    """Whether a value begins with a header."""
+    return data.startswith(_MAGIC) and len(data) >= _HEADER.size
+
+
 def read_untrusted(
     data: bytes, left_ms: int, *, is_leased: bool = False, is_hot: bool = False
 ) -> Entry:
     """Read a value with its remaining lifetime; ValueError if this library did not write it."""
-    if not data.startswith(_MAGIC) or len(data) < _HEADER.size:
+    if not is_entry(data):
         raise ValueError("not an entry")
     _, kind, _, until = _HEADER.unpack_from(data)
     try:

@@ -198,12 +198,17 @@ class Browser:
 
     def press(self, key: str) -> None:
         """Press a key."""
-        more: dict[str, object] = {"text": key} if len(key) == 1 else {}
+        text = "\r" if key == "Enter" else key
+        more: dict[str, object] = {"text": text} if len(text) == 1 else {}
         code = _KEY_CODES.get(key) or ord(key.upper())
         self.call(
             "Input.dispatchKeyEvent", type="keyDown", key=key, windowsVirtualKeyCode=code, **more
         )
         self.call("Input.dispatchKeyEvent", type="keyUp", key=key, windowsVirtualKeyCode=code)
+
+    def type(self, text: str) -> None:
+        """Type into what has the focus."""
+        self.call("Input.insertText", text=text)
 
     def wait(self, expression: str, timeout_s: float = _WAIT_S) -> Any:
         """Wait until a piece of JavaScript has a true value; that value."""

@@ -70,7 +70,10 @@ def find(name: str | None = None) -> ControlAddress:
     address = _maybe_read(name)
     if address is None:
         if any(each.is_single and each.name == name for each in running_clusters()):
-            raise LocalClusterError("this needs a cluster, but a single server is running")
+            raise LocalClusterError(
+                "this needs a cluster, but a single server is running; 'clustrio browse' shows "
+                "its data"
+            )
         raise LocalClusterError(f"no cluster named {name!r} is running: 'clustrio up' starts one")
     return address
 

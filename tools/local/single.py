@@ -10,6 +10,7 @@ import fcntl
 import gc
 import os
 import shutil
+import sys
 from collections.abc import Callable, Iterator, Mapping
 from datetime import timedelta
 from pathlib import Path
@@ -77,6 +78,7 @@ class Server:
         self._stack = contextlib.ExitStack()
         self._clients: WeakSet[Redis] = WeakSet()
         self._node: NodeThread | None = None
+        self._page: str | None = None
 
     def __repr__(self) -> str:
         return f"<Server: {f'{self.host}:{self.port}' if self.is_running else 'not running'}>"
@@ -129,7 +131,7 @@ class Server:
         A program that ends does this by itself. A Lua script is stopped after one second.
         """
         atexit.unregister(self.close)
-        node, self._node = self._node, None
+        node, self._node, self._page = self._node, None, None
         if node is not None and self._pid != os.getpid():
             # A forked process has neither the thread nor the right to remove the files.
             self._stack.pop_all()
@@ -199,6 +201,30 @@ class Server:
     def _client_options(self, options: Mapping[str, object]) -> dict[str, object]:
         password = self._options.get("requirepass") or None
         return {"host": self.host, "port": self.port, "password": password, **options}
+
+    def browse(self) -> str:
+        """Serve a page that shows the data, until the server ends; returns its address.
+
+        The page has a process of its own, so it costs nothing until this is called.
+        """
+        if self._page is None:
+            import subprocess
+
+            process = self._stack.enter_context(
+                subprocess.Popen(
+                    [sys.executable, "-m", "clustrio.tools", "browse", "--attached"],
+                    env={**os.environ, "REDIS_URL": self.url},
+                    stdin=subprocess.PIPE,
+                    stdout=subprocess.PIPE,
+                    text=True,
+                )
+            )
+            self._stack.callback(process.terminate)
+            assert process.stdout is not None
+            self._page = process.stdout.readline().strip() or None
+            if self._page is None:
+                raise LocalClusterError("the page did not start; it has printed why")
+        return self._page
 
     def log(self) -> str:
         """What the server has written to its log."""

@@ -12,6 +12,7 @@ from typing import Final
 
 from ...node.runtime.system.garbage import tune_garbage_collector
 from ..common.parsing import own_command
+from ..common.web import open_if_seen
 from ..local.errors import PortInUseError
 from ..local.single import Server
 from ..local.state_files import DEFAULT_NAME, RunningCluster, write_state
@@ -37,6 +38,9 @@ def serve(
         # The server lives on when the reader has closed the pipe.
         with contextlib.suppress(BrokenPipeError):
             _announce(server, name, options)
+            if options.page and not options.json:
+                print(f"  {server.browse()}  see its data", flush=True)
+                open_if_seen(server.browse())
         be_ready()
         while server.is_running:
             time.sleep(_LOOK_S)

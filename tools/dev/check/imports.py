@@ -50,6 +50,8 @@ _LAYERS: Final = (
     ("tools/observe",),
     ("tools/local",),
     ("tools/admin",),
+    ("tools/cli", "tools/cache"),
+    ("tools/browse",),
     ("tools/laboratory",),
     ("tools",),
     ("tools/dev",),

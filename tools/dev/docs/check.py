@@ -14,12 +14,12 @@ from ...laboratory.page.build import fetch_package
 from ..browser import Browser, served
 
 #: The accessibility checker.
-_AXE: Final = "axe-core@4.14.1"
+AXE: Final = "axe-core@4.14.1"
 #: A phone and a desktop.
 _WINDOWS: Final = ((390, 844), (1440, 900))
 #: What the system prefers, and how the theme calls it.
 _SCHEMES: Final = {"light": "default", "dark": "slate"}
-_FINDINGS: Final = """axe.run({ iframes: false, resultTypes: ['violations'] }).then(found =>
+FINDINGS: Final = """axe.run({ iframes: false, resultTypes: ['violations'] }).then(found =>
   found.violations.map(({ id, help, nodes }) =>
     `${help} (${id}): ${nodes.slice(0, 3).map(node => node.target).join(', ')}`))"""
 _ELSEWHERE: Final = """performance.getEntriesByType('resource').map(entry => entry.name)
@@ -70,7 +70,7 @@ def dead_links(site: Path) -> Iterator[str]:
 def visit(site: Path, pages: Iterable[str]) -> Iterator[str]:
     """What is wrong with pages in a browser: on a phone and a desktop, by day and by night."""
     with tempfile.TemporaryDirectory() as folder:
-        axe = (fetch_package(_AXE, Path(folder)) / "axe.min.js").read_text(encoding="utf-8")
+        axe = (fetch_package(AXE, Path(folder)) / "axe.min.js").read_text(encoding="utf-8")
     with served(site) as address, Browser() as browser:
         browser.prefer(prefers_reduced_motion="reduce")
         for name in pages:
@@ -93,7 +93,7 @@ def _look(browser: Browser, width: int, scheme: str) -> Iterator[str]:
     needed = browser.evaluate("document.documentElement.scrollWidth")
     if needed > width:
         yield f"scrolls sideways, since it needs {needed} pixels"
-    yield from browser.evaluate(_FINDINGS)
+    yield from browser.evaluate(FINDINGS)
     yield from (f"loads {name}" for name in browser.evaluate(_ELSEWHERE))
     yield from browser.problems
     browser.problems.clear()

@@ -1,16 +1,9 @@
 """Parses untrusted HTTP requests into actions, or refuses them.
 
-Owns the addresses and bodies of the control port, and who may use it. Rules:
-
-* Everything here is pure; `port.py` beside it has the sockets.
-* Other web pages must not reach us. `Host` has to be this machine with our port
-  (another name could be made to point here), `Origin` has to be our own or missing, and everything
-  but the page's files needs the token, which no other page can know. A GET changes nothing.
-* An error says what to do next.
+Owns the addresses and bodies of the control port. Rules: everything here is pure; everything but
+the page's files needs the token; an error says what to do next.
 """
 
-import hmac
-import json
 import re
 from collections.abc import Mapping, Sequence
 from typing import Final
@@ -18,10 +11,10 @@ from urllib.parse import parse_qs, urlsplit
 
 from attrs import field, frozen
 
-from ....node.http.conversation import RefusalError, Request, Response, header_lines
+from ....node.http.conversation import RefusalError, Request, header_lines
 from ....slots.slotset import SlotSet
+from ...common.web import DATA_PATH, PortGuard, json_body
 
-BODY_BYTES_MAX: Final = 64 * 1024
 #: Actions that need only the number of a node.
 VERBS: Final[Mapping[str, str]] = {
     "kill": "end it as a crash does",
@@ -35,17 +28,6 @@ VERBS: Final[Mapping[str, str]] = {
 DEFAULT_SLOW_MS: Final = 200
 _SLOW_MS_MAX: Final = 60_000
 _NODE_PATH: Final = re.compile(r"/nodes/(\d{1,5})/([a-z]+)")
-_POLICY: Final = (
-    "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
-    "img-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
-)
-_COMMON_HEADERS: Final = header_lines(
-    ("Content-Security-Policy", _POLICY),
-    ("X-Content-Type-Options", "nosniff"),
-    ("Referrer-Policy", "no-referrer"),
-    ("Cross-Origin-Resource-Policy", "same-origin"),
-    ("Cache-Control", "no-store"),
-)
 
 
 # ---- what can be ordered -------------------------------------------------------------------------
@@ -113,41 +95,16 @@ class File:
     name: str
 
 
-Action = NodeOrder | MoveSlots | AddNode | Say | SendRequests
-Order = Action | EventsWanted | Describe | File
-
-
-# ---- who may ask ---------------------------------------------------------------------------------
-
-
 @frozen
-class PortGuard:
-    """Decides who may use the port."""
+class AboutData:
+    """A request of the view "Data"."""
 
-    port: int
-    token: str
+    name: str
+    body: Mapping[str, object]
 
-    @property
-    def hosts(self) -> frozenset[str]:
-        """The accepted values of the Host header."""
-        return frozenset(f"{name}:{self.port}" for name in ("127.0.0.1", "[::1]", "localhost"))
 
-    def check_page(self, request: Request) -> None:
-        """Check that the request comes from our own page, or from no page; raises RefusalError."""
-        if request.headers.get("host", "").lower() not in self.hosts:
-            raise RefusalError(
-                403, "this is not our name", f"ask for http://127.0.0.1:{self.port}/"
-            )
-        origin = request.headers.get("origin")
-        if origin is not None and origin.lower().removeprefix("http://") not in self.hosts:
-            raise RefusalError(403, "another web page may not do this", "use the live page itself")
-
-    def check_token(self, request: Request) -> None:
-        """Check the token; raises RefusalError."""
-        given = request.headers.get("authorization", "").encode()
-        if not hmac.compare_digest(given, f"Bearer {self.token}".encode()):
-            next_step = "send 'Authorization: Bearer TOKEN'; 'clustrio page' prints the address"
-            raise RefusalError(403, "the token is missing or wrong", next_step)
+Action = NodeOrder | MoveSlots | AddNode | Say | SendRequests
+Order = Action | EventsWanted | Describe | File | AboutData
 
 
 # ---- reading a request ---------------------------------------------------------------------------
@@ -165,7 +122,9 @@ def read_request_untrusted(request: Request, guard: PortGuard) -> Order:
     if request.method != "POST":
         allow = header_lines(("Allow", "GET, POST"))
         raise RefusalError(405, f"{request.method} is not used here", "use GET or POST", allow)
-    return _action(target.path, _body(request))
+    if target.path.startswith(DATA_PATH):
+        return AboutData(target.path.removeprefix(DATA_PATH), json_body(request))
+    return _action(target.path, json_body(request))
 
 
 def _watch(query: str) -> EventsWanted:
@@ -175,20 +134,6 @@ def _watch(query: str) -> EventsWanted:
             400, "'after' is the number of an event", "leave it out to see everything"
         )
     return EventsWanted(int(after), is_quiet=parse_qs(query).get("quiet") == ["1"])
-
-
-def _body(request: Request) -> Mapping[str, object]:
-    kind = request.headers.get("content-type", "").partition(";")[0].strip().lower()
-    if kind != "application/json":
-        # Forms on other pages can send any other content type.
-        raise RefusalError(400, "the body is no JSON", "send 'Content-Type: application/json'")
-    try:
-        body = json.loads(request.body or b"{}")
-    except (ValueError, RecursionError):
-        raise RefusalError(400, "the body is no valid JSON", "send an object, such as {}") from None
-    if not isinstance(body, dict):
-        raise RefusalError(400, "the body is no JSON object", "send an object, such as {}")
-    return body
 
 
 def _action(path: str, body: Mapping[str, object]) -> Action:
@@ -265,18 +210,3 @@ def _slots(value: object) -> SlotSet:
             400, "'ranges' is a list of [first, last]", 'for example {"ranges": [[0, 99]]}'
         )
     return slots
-
-
-# ---- writing answers -----------------------------------------------------------------------------
-
-
-def response_of(status: int, content_type: str, body: bytes) -> Response:
-    return Response(status, header_lines(("Content-Type", content_type)) + _COMMON_HEADERS, body)
-
-
-def json_response(status: int, value: object) -> Response:
-    return response_of(status, "application/json", json.dumps(value).encode() + b"\n")
-
-
-def refusal_response(refusal: RefusalError) -> Response:
-    return json_response(refusal.status, {"error": str(refusal), "next": refusal.next_step})

@@ -109,7 +109,7 @@ def _page_files() -> Iterator[tuple[str, bytes]]:
                 policy = f'<meta http-equiv="Content-Security-Policy" content="{_POLICY}">'
                 text = entry.read_text(encoding="utf-8")
                 yield entry.name, text.replace("<title>", f"{policy}\n<title>", 1).encode()
-            elif entry.name != "live.js":
+            elif entry.name not in ("live.js", "token.js"):
                 yield entry.name, entry.read_bytes()
 
 

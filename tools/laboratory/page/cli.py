@@ -4,13 +4,12 @@ Owns how a page is opened. Exit codes: 0 success, 1 it did not work, 2 wrong usa
 """
 
 import argparse
-import os
 import sys
-import webbrowser
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 
 from ...common.parsing import Parser
+from ...common.web import open_if_seen
 from ...local.control_address import ControlAddress, find
 from ...local.errors import LocalClusterError
 from .build import build
@@ -59,12 +58,4 @@ def _build(folder: Path, pyodide: Path | None) -> int:
 def show_page(address: ControlAddress) -> None:
     """Print the URL of the page, and open it if there is a screen."""
     print(f"  {address.page}  see it and break it", flush=True)
-    if can_be_seen(os.environ, sys.platform, is_terminal=sys.stdout.isatty()):
-        webbrowser.open(address.page)
-
-
-def can_be_seen(environment: Mapping[str, str], platform: str, *, is_terminal: bool) -> bool:
-    """Whether there is a screen with a user."""
-    if not is_terminal or "CI" in environment or "SSH_CONNECTION" in environment:
-        return False
-    return platform == "darwin" or "DISPLAY" in environment or "WAYLAND_DISPLAY" in environment
+    open_if_seen(address.page)

@@ -40,10 +40,14 @@ def _stand_by(port: int, parent: Connection) -> None:
 
 
 def _waits(trial: Trial, action: Callable[[], object]) -> list[float]:
+    return waits_during(trial.server.port, action)
+
+
+def waits_during(port: int, action: Callable[[], object]) -> list[float]:
     """The bystander is a process, so that it never waits for the interpreter of the load."""
     context = multiprocessing.get_context("spawn")
     ours, theirs = context.Pipe()
-    process = context.Process(target=_stand_by, args=(trial.server.port, theirs))
+    process = context.Process(target=_stand_by, args=(port, theirs))
     process.start()
     theirs.close()
     try:

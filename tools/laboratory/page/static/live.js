@@ -1,18 +1,10 @@
 // A live cluster: events from the control port, actions to it.
 
+import { readToken } from './token.js';
+
 const RETRY_MS = 1000;
 // How far what is shown lies behind what happens: the page has to know what comes next to slow down.
 const DELAY_MS = 300;
-
-// The token comes after the # of the address, which no server and no log ever gets to see.
-function readToken() {
-  const given = location.hash.slice(1);
-  if (/^[0-9a-f]{32}$/.test(given)) {
-    sessionStorage.setItem('token', given);
-    history.replaceState(null, '', location.pathname);
-  }
-  return sessionStorage.getItem('token') ?? '';
-}
 
 export class Live {
   isLive = true;
@@ -22,6 +14,7 @@ export class Live {
   constructor(onChange) {
     this.onChange = onChange;
     this.token = readToken();
+    document.getElementById('views').hidden = false;
     this.log = [];
     this.last = 0;
     this.offset = null;

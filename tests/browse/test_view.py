@@ -1,0 +1,175 @@
+"""What the process answers and refuses, whatever a page asks of it."""
+
+import contextlib
+import json
+import time
+import urllib.error
+import urllib.request
+from typing import Any
+
+import pytest
+from attrs import evolve
+
+import clustrio
+from clustrio.tools.browse.cli import main
+from clustrio.tools.browse.view import DataView
+from clustrio.tools.common.wire import Caller
+
+from .conftest import ACCESS, FIELDS, address_of, ask, info_of
+
+pytestmark = pytest.mark.slow
+
+
+def changes(client: Caller) -> str:
+    return info_of(client, "persistence", "rdb_changes_since_last_save")
+
+
+def test_a_locked_view_writes_nothing(view: DataView, client: Caller) -> None:
+    before = changes(client)
+    for line in (
+        "SET text x",
+        '"s\\x45t" text x',
+        "GETDEL text",
+        "GETEX text PERSIST",
+        "SORT list ALPHA STORE sorted",
+        "EVAL \"redis.call('del', 'text')\" 0",
+        "EVAL_RO 'while true do end' 0",
+        "SCRIPT FLUSH",
+        "FUNCTION FLUSH",
+        "PUBLISH channel hello",
+        "XGROUP CREATE stream group 0",
+        "BITFIELD text SET u8 0 1",
+    ):
+        assert ask(view, "console", line=line)["is_locked"], line
+    forged: Any = {"command": ["DEL", "text"], "if": [], "version": ""}
+    assert ask(view, "change", **forged)["is_locked"]
+    forged |= {"command": ["GET", "text"], "if": ["GETDEL", "text"]}
+    assert ask(view, "change", **forged)["is_locked"]
+    assert ask(view, "console", line="STRLEN list")["reply"].startswith("(error) WRONGTYPE")
+    assert ask(view, "console", line="HGET hash name")["reply"] == '"Ada"'
+    assert changes(client) == before
+
+
+def test_the_lock_closes_by_itself_and_may_be_for_good(
+    view: DataView, client: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    ask(view, "lock", unlock=True)
+    assert ask(view, "console", line="DEL nothing")["reply"] == "(integer) 0"
+    later_s = time.time() + 15 * 60
+    monkeypatch.setattr(time, "time", lambda: later_s)
+    assert ask(view, "console", line="DEL nothing")["is_locked"]
+    with contextlib.closing(DataView([address_of(client)], ACCESS, may_unlock=False)) as strict:
+        assert "cannot be unlocked" in ask(strict, "lock", unlock=True)["error"]
+        assert ask(strict, "console", line="DEL nothing")["is_locked"]
+
+
+def test_what_would_stall_a_node_is_never_sent(view: DataView, client: Caller) -> None:
+    ask(view, "lock", unlock=True)
+    client.call("CONFIG", "RESETSTAT")
+    text = (
+        "KEYS *; FLUSHALL; MONITOR; SHUTDOWN; BLPOP nothing 0; SUBSCRIBE x; MULTI; SELECT 1; SAVE; "
+        "CONFIG SET maxmemory 1; REPLICAOF 127.0.0.1 1; GET huge; MGET text huge; HGETALL wide; "
+        "GETRANGE huge 0 -1; GETRANGE huge 0 99999999; SET huge x GET; DUMP wide; HKEYS wide; "
+        "SCAN 0 COUNT 1 COUNT 9999999; HRANDFIELD hash -9999999; DEL wide; CONFIG GET requirepass"
+    )
+    lines = text.split("; ")
+    for line in lines:
+        assert "error" in ask(view, "console", line=line), line
+    for name in {line.split()[0].lower() for line in lines}:
+        assert not info_of(client, "commandstats", f"cmdstat_{name}"), name
+    for line in ("GETRANGE huge -3 -1", "HGET wide f7", "HSCAN wide 0", "LRANGE list 0 -1"):
+        assert "error" not in ask(view, "console", line=line), line
+
+
+def test_large_values_are_read_in_pieces(view: DataView, client: Caller) -> None:
+    def sent() -> int:
+        return int(info_of(client, "stats", "total_net_output_bytes"))
+
+    before = sent()
+    huge, wide, bomb = (ask(view, "key", key=key, cursor="") for key in ("huge", "wide", "bomb"))
+    assert sent() - before < 200_000
+    assert (huge["length"], huge["version"], wide["length"]) == (100_000_000, None, FIELDS)
+    assert ask(view, "key", key="huge", cursor="99999997")["text"] == "end"
+    assert ask(view, "key", key="wide", cursor=wide["next"])["rows"][0] not in wide["rows"]
+    assert "too long" in bomb["note"]
+    assert "decoded" not in ask(view, "key", key="pickled", cursor="")
+    rows = {row["cells"][0]: row for row in ask(view, "key", key="hash", cursor="")["rows"]}
+    assert (rows["long"]["version"], rows["long"]["lengths"]) == (None, [4, 5000])
+
+
+def test_a_change_fails_if_someone_else_was_faster(view: DataView, client: Caller) -> None:
+    client.call("HSET", "raced", "a", "1")
+    has_lifetimes = client.call("COMMAND", "INFO", "HEXPIRE") != [None]
+    (row,) = ask(view, "key", key="raced", cursor="")["rows"]
+    change: Any = {"command": ["HSET", "raced", "a", "\\xff"], "if": ["HGET", "raced", "a"]}
+    ask(view, "lock", unlock=True)
+    client.call("HSET", "raced", "a", "2")
+    assert "someone else" in ask(view, "change", **change, version=row["version"])["error"]
+    client.call("HSET", "raced", "a", "1")
+    if has_lifetimes:
+        client.call("HEXPIRE", "raced", 5000, "FIELDS", 1, "a")
+    assert ask(view, "change", **change, version=row["version"]) == {}
+    assert client.call("HGET", "raced", "a") == b"\xff"
+    assert not has_lifetimes or client.call("HPERSIST", "raced", "FIELDS", 1, "a") == [1]
+    client.call("DEL", "raced")
+
+
+def test_a_user_with_few_rights_sees_what_they_allow(client: Caller) -> None:
+    client.call("ACL", "SETUSER", "few", "on", ">a@b", "~l*", "+@read", "+@connection", "-memory")
+    access = evolve(ACCESS, user="few", password="a@b")
+    with contextlib.closing(DataView([address_of(client)], access)) as view:
+        activity, memory = ask(view, "activity"), ask(view, "memory")
+        assert "refuses INFO" in activity["notes"][0]
+        assert "refuses SLOWLOG" in activity["slow"]["note"]
+        assert [each["pattern"] for each in memory["patterns"]] == ["list"]
+        assert "refuses MEMORY USAGE" in memory["notes"][0]
+        assert ask(view, "key", key="list", cursor="")["length"] == 150
+        assert "NOPERM" in ask(view, "key", key="text", cursor="")["error"]
+    assert main([f"redis://few:a%40b@{address_of(client)}", "--show", "list"]) == 0
+    assert main([f"redis://few:wrong@{address_of(client)}", "--show", "list"]) == 1
+
+
+def test_scripts_get_the_answers_of_the_page(
+    view: DataView, client: Caller, capsys: pytest.CaptureFixture[str]
+) -> None:
+    def printed(*words: str) -> str:
+        assert main([str(address_of(client)), "--connect-timeout", "60", *words]) == 0
+        return capsys.readouterr().out
+
+    client.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
+    client.call("LRANGE", "list", 0, -1)
+    client.call("CONFIG", "SET", "slowlog-log-slower-than", 10**9)
+    while (memory := ask(view, "memory"))["is_growing"]:
+        pass
+    found = json.loads(printed("--json"))
+    assert not found["memory"]["is_estimate"]
+    assert found["memory"]["patterns"][0]["pattern"] == memory["patterns"][0]["pattern"] == "huge"
+    assert ("LRANGE", "list") in [(it["command"], it["key"]) for it in found["slow"]["commands"]]
+    assert "% expire  wide" in printed("--print")
+    assert printed("--find", "bin:*").endswith("bin:\\xff\\x00\\x5cx41\n1 key\n")
+    assert json.loads(printed("--json", "--show", "cached"))["decoded"]["id"] == 2**63 + 1
+    client.call("SLOWLOG", "RESET")
+
+
+def test_a_server_offers_the_page_behind_a_token_until_it_ends() -> None:
+    def post(**headers: str) -> Any:
+        headers["Content-Type"] = "application/json"
+        body = b'{"key": "k", "cursor": ""}'
+        try:
+            with urllib.request.urlopen(
+                urllib.request.Request(f"{url}key", body, headers)
+            ) as reply:
+                return json.load(reply)["text"]
+        except urllib.error.HTTPError as refusal:
+            with refusal:
+                return refusal.code
+
+    with clustrio.Server(options={"requirepass": "a/b"}) as server:
+        server.client().set("k", "v")
+        url, token = server.browse().split("#")
+        assert server.browse() == f"{url}#{token}"
+        assert post(Authorization=f"Bearer {token}") == "v"
+        assert post() == post(Authorization=f"Bearer {token}", Origin="http://example.org") == 403
+        assert post(Authorization=f"Bearer {token}", Host="example.org") == 403
+    with pytest.raises(urllib.error.URLError):
+        post()

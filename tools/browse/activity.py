@@ -1,0 +1,246 @@
+"""What the nodes are doing: requests, hot keys, slow commands, and what more memory would bring.
+
+Rules: our own commands are not counted. What a node refuses or lacks costs only that answer, which
+then has a `note`.
+"""
+
+import threading
+import time
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from attrs import frozen
+
+from ...node.client.nodes import fields_of
+from ..admin.hotkeys import sampled_keys
+from ..admin.samples import Sample
+from ..admin.scanning import Leaders
+from ..admin.screen import Json
+from ..common.wire import Reply
+from ..observe.miss_ratio import combined, maybe_curve
+from .names import parts_of, shown
+from .nodes import CLIENT_NAME, Node, Nodes, from_each, word_of
+
+_SECTIONS: Final = ("stats", "memory", "keyspace", "commandstats", "hotkeys")
+_SHOWN: Final = 5
+_SLOW_ENTRIES: Final = 128
+_SLOW_PERIOD_S: Final = 5.0
+_SLOW_WINDOW_S: Final = 15 * 60
+#: Rates need two looks that are neither too close nor too far apart.
+_RATE_SPAN_S: Final = (0.5, 30.0)
+_SHARE_UNITS: Final = 10_000
+#: The chatter of nodes and their watchers, beyond what `Sample` leaves out.
+_CHATTER: Final = frozenset({"ping", "client", "readwrite", "auth", "select", "hello"})
+
+
+@frozen
+class _Look:
+    """What a primary told at one moment."""
+
+    sample: Sample
+    text: str
+    #: The calls of other clients, by command.
+    calls: Counter[str]
+
+
+@frozen
+class _Slow:
+    """An entry of a slow log."""
+
+    at_s: int
+    microseconds: int
+    command: str
+    key: bytes | None
+
+
+class Activity:
+    """Asks the nodes, and remembers enough to tell rates."""
+
+    def __init__(self, nodes: Nodes) -> None:
+        self._nodes = nodes
+        self._lock = threading.Lock()
+        self._before: dict[Node, _Look] = {}
+        #: When each slow log was read, and its entries; None if the node refuses it.
+        self._slow: dict[Node, tuple[float, list[_Slow] | None]] = {}
+        self._first_keys: dict[bytes, int] = {}
+        #: The keys that were hot or slow; they are often too large and too rare for a sample.
+        self.notable_keys: list[bytes] = []
+
+    def now(self) -> dict[str, Json]:
+        nodes = self._nodes
+        nodes.refresh()
+        notes: list[str] = []
+        with self._lock:
+            answered = dict(from_each(nodes.members, self._ask, notes))
+            looks = {node: look for node, look in answered.items() if look is not None}
+            rates = self._rates(looks)
+            hot, hot_keys = _hot(looks, rates)
+            slow, slow_keys = self._slowest(list(answered))
+            self.notable_keys = hot_keys + slow_keys
+        samples = [look.sample for look in looks.values()]
+        if answered and not looks:
+            notes.append("The server refuses INFO, so nothing is known about its load.")
+        databases = sum((Counter(each.keys_by_database) for each in samples), Counter[int]())
+        requests = sum((each for each in rates.values()), Counter[str]())
+        return {
+            "server": str(nodes.seeds[0]),
+            "is_cluster": nodes.is_cluster,
+            "nodes": [
+                {
+                    "number": node.ordinal,
+                    "address": str(node.address),
+                    "role": "primary" if node in nodes.primaries else "replica",
+                    "shard": node.shard,
+                    "slots": node.slots.text(),
+                    "answers": node in answered,
+                }
+                for node in nodes.members
+            ],
+            "database": nodes.database,
+            "databases": sorted({*databases, nodes.database}),
+            "keys": databases[nodes.database] if looks else None,
+            "counts_as_use": any(node.is_touching for node in answered),
+            "requests_per_second": _requests(requests) if rates else None,
+            "hot": hot,
+            "slow": slow,
+            "misses": _misses(samples, requests["#evicted"] if rates else None),
+            "notes": notes,
+        }
+
+    def _ask(self, node: Node) -> _Look | None:
+        if time.monotonic() > self._slow.get(node, (0, None))[0] + _SLOW_PERIOD_S:
+            (entries,) = node.replies([("SLOWLOG", "GET", _SLOW_ENTRIES)])
+            found = self._read_slow(node, entries) if isinstance(entries, list) else None
+            self._slow[node] = time.monotonic(), found
+        elif node.failure is not None:
+            node.replies([("PING",)])
+        if node not in self._nodes.primaries:
+            return None
+        with node.lock:
+            # One at a time, so that other clients get their turn in between.
+            replies = [node.replies([("INFO", section)])[0] for section in _SECTIONS]
+            own = node.sent.copy()
+        text = "\n".join(word_of(each) for each in replies if isinstance(each, bytes))
+        sample = Sample(time.monotonic(), fields_of(text))
+        calls = sample.calls
+        calls.subtract({name: count for name, count in own.items() if name in calls})
+        return _Look(sample, text, calls) if text else None
+
+    def _rates(self, looks: Mapping[Node, _Look]) -> dict[Node, Counter[str]]:
+        """For each node, the calls of each command in a second, and `#evicted` keys."""
+        rates = {}
+        shortest_s, longest_s = _RATE_SPAN_S
+        for node, look in looks.items():
+            before = self._before.setdefault(node, look)
+            seconds = look.sample.at_s - before.sample.at_s
+            if seconds >= shortest_s:
+                self._before[node] = look
+            if shortest_s <= seconds <= longest_s:
+                counts = {name: count - before.calls[name] for name, count in look.calls.items()}
+                evicted = [each.sample.number("evicted_keys") for each in (look, before)]
+                counts["#evicted"] = evicted[0] - evicted[1]
+                rates[node] = +Counter(
+                    {name: round(n / seconds) for name, n in counts.items() if name not in _CHATTER}
+                )
+        return rates
+
+    def _read_slow(self, node: Node, entries: Sequence[Reply]) -> list[_Slow]:
+        found = []
+        for entry in entries:
+            match entry:
+                case [_, _, _, _, _, client, *_] if client == CLIENT_NAME:
+                    continue
+                case [_, int(at_s), int(microseconds), [bytes(name), *arguments], *_]:
+                    place = self._first_key(node, name.lower())
+                    key = arguments[place - 1] if 0 < place <= len(arguments) else None
+                    known = key if isinstance(key, bytes) else None
+                    found.append(_Slow(at_s, microseconds, shown(name.upper()), known))
+        return found
+
+    def _first_key(self, node: Node, name: bytes) -> int:
+        """The place of the first key in a command; 0 if there is none, or it is unknown."""
+        if name not in self._first_keys:
+            match node.replies([("COMMAND", "INFO", name)]):
+                case [[[_, _, _, int(place), *_]]]:
+                    self._first_keys[name] = place
+        return self._first_keys.setdefault(name, 0)
+
+    def _slowest(self, nodes: Sequence[Node]) -> tuple[Json, list[bytes]]:
+        """The slow commands, grouped by command and pattern, and their keys."""
+        logs = {node: self._slow[node][1] for node in nodes}
+        groups: dict[tuple[str, tuple[str, ...]], list[tuple[_Slow, Node]]] = {}
+        for node, entries in logs.items():
+            for entry in entries or ():
+                if entry.at_s > time.time() - _SLOW_WINDOW_S:
+                    parts = () if entry.key is None else parts_of(entry.key)
+                    groups.setdefault((entry.command, parts), []).append((entry, node))
+        worst = [
+            (*max(group, key=lambda pair: pair[0].microseconds), len(group))
+            for group in groups.values()
+        ]
+        worst = sorted(worst, key=lambda row: -row[0].microseconds)[:_SHOWN]
+        rows: list[Json] = [
+            {
+                "command": entry.command,
+                "key": None if entry.key is None else shown(entry.key),
+                "node": node.ordinal,
+                "count": count,
+                "ms": entry.microseconds / 1000,
+            }
+            for entry, node, count in worst
+        ]
+        is_refused = None in logs.values()
+        note = "The server refuses SLOWLOG to this user." if is_refused else None
+        keys = [entry.key for entry, _, _ in worst if entry.key is not None]
+        return {"commands": rows, "note": note}, keys
+
+
+def _requests(rates: Counter[str]) -> int:
+    return rates.total() - rates["#evicted"]
+
+
+def _hot(
+    looks: Mapping[Node, _Look], rates: Mapping[Node, Counter[str]]
+) -> tuple[Json, list[bytes]]:
+    """The hottest keys of the nodes that know them, and the busiest commands."""
+    hottest = Leaders(_SHOWN)
+    for node, look in looks.items():
+        # A node keeps the hot keys of its last requests, however long ago they were.
+        if node not in rates or _requests(rates[node]):
+            for share, key in sampled_keys(look.text):
+                hottest.add(round(share * _SHARE_UNITS), key, str(node.ordinal))
+    found = hottest.ordered()
+    commands = sum(rates.values(), Counter[str]())
+    del commands["#evicted"]
+    is_known = all("# Hotkeys" in look.text for look in looks.values()) and bool(looks)
+    return {
+        "keys": [
+            {"key": shown(key), "share": units / _SHARE_UNITS, "node": int(number)}
+            for units, key, number in found
+        ],
+        "commands": [
+            {"command": name.upper(), "per_second": count}
+            for name, count in commands.most_common(_SHOWN)
+        ],
+        "note": None if is_known else "This server does not tell which keys are hot.",
+    }, [key for _, key, _ in found]
+
+
+def _misses(samples: Sequence[Sample], evicted_per_second: int | None) -> Json:
+    def total(name: str) -> int:
+        return sum(each.number(name) for each in samples)
+
+    curve = combined(filter(None, (maybe_curve(each.info) for each in samples)))
+    reads = total("keyspace_hits") + total("keyspace_misses")
+    note = "Only Clustrio draws a curve of misses, once it has a maxmemory and enough reads."
+    return {
+        "ratio": curve.now if curve else total("keyspace_misses") / reads if reads else None,
+        "curve": curve.points if curve else None,
+        "curve_bytes": curve.memory_bytes if curve else None,
+        "used_bytes": total("used_memory"),
+        "limit_bytes": total("maxmemory") or None,
+        "evicted_keys": total("evicted_keys") if samples else None,
+        "evicted_per_second": evicted_per_second,
+        "note": None if curve else note,
+    }

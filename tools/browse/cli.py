@@ -1,0 +1,197 @@
+"""`clustrio browse`: the view "Data" for any server or cluster, or its answers in the shell.
+
+Owns the options. Exit codes: 0 success, 1 there is a problem, 2 wrong usage.
+"""
+
+import argparse
+import contextlib
+import json
+import os
+import signal
+import sys
+import time
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+from urllib.parse import unquote, urlsplit
+
+from attrs import evolve
+
+from ...node.http.conversation import RefusalError, Request, Response
+from ...slots.address import Address
+from ..admin.cli import run_reported
+from ..admin.failures import AdminError, UsageError
+from ..admin.options import access_of, add_connection, add_output, seed_address, whole
+from ..admin.screen import Json, Report, Screen, count, size
+from ..common.parsing import Parser
+from ..common.web import DATA_PATH, WebPort, json_body, open_if_seen, page_file
+from .keys import search
+from .names import bytes_of
+from .values import read_key
+from .view import PATIENCE_S, DataView
+
+_REDIS_PORT: Final = 6379
+#: Between the two looks that a rate needs.
+_RATE_S: Final = 0.6
+
+
+class BrowsePort(WebPort):
+    """Serves the view alone, to this machine; a context manager."""
+
+    def __init__(self, view: DataView, port: int | None = None) -> None:
+        super().__init__(port)
+        self._view = view
+        self.page = f"{self.url}{DATA_PATH[1:]}#{self.guard.token}"
+
+    async def answer(self, request: Request) -> Response:
+        self.guard.check_page(request)
+        path = urlsplit(request.target).path
+        if request.method == "GET":
+            return page_file(path[1:])
+        self.guard.check_token(request)
+        if request.method != "POST" or not path.startswith(DATA_PATH):
+            raise RefusalError(404, f"there is no {path[:100]}", f"begin at {DATA_PATH}")
+        return await self.in_thread(self._view.answer, path[len(DATA_PATH) :], json_body(request))
+
+
+def make_parser() -> argparse.ArgumentParser:
+    parser = Parser(
+        prog="clustrio browse",
+        description="See what fills the memory of a server or a cluster, what is in a key, what is "
+        "hot or slow, and whether more memory would help. It opens a page, which is read-only "
+        "until you unlock it. Redis and Valkey work, too.",
+    )
+    add = parser.add_argument
+    add(
+        "url",
+        nargs="?",
+        metavar="URL",
+        help="redis://[USER:PASSWORD@]HOST:PORT[/DATABASE], rediss://... or HOST:PORT of any node "
+        "(default: REDIS_URL, or what 'clustrio up' runs)",
+    )
+    add("--read-only", action="store_true", help="the page cannot be unlocked")
+    add("--port", type=whole, help="the port of the page, on this machine (default: a free one)")
+    # For `Server.browse`: print only the address, and end with the process that has started us.
+    add("--attached", action="store_true", help=argparse.SUPPRESS)
+    instead = parser.add_argument_group("instead of a page (also with --json alone)")
+    choice = instead.add_mutually_exclusive_group().add_argument
+    choice("--print", action="store_true", help="print the overview")
+    choice("--show", metavar="KEY", help="print the facts of a key, and a piece of its value")
+    choice("--find", metavar="PATTERN", help="print some keys that fit, such as 'user:*'")
+    add_connection(parser)
+    add_output(parser)
+    parser.set_defaults(connect_timeout=PATIENCE_S)
+    return parser
+
+
+def main(arguments: Sequence[str]) -> int:
+    options = make_parser().parse_args(arguments)
+    screen = Screen("clustrio", is_json=options.json, is_quiet=options.quiet)
+    return run_reported("browse", run, options, screen)
+
+
+def view_of(options: argparse.Namespace) -> DataView:
+    """The view that the options describe; raises UsageError."""
+    text = options.url or os.environ.get("REDIS_URL") or str(seed_address([]))
+    try:
+        url = urlsplit(text if "://" in text else f"redis://{text}")
+        address = Address(url.hostname or "127.0.0.1", url.port or _REDIS_PORT)
+        database = int(url.path.strip("/") or 0)
+    except ValueError:
+        url = None
+    if url is None or url.scheme not in ("redis", "rediss", "valkey", "valkeys"):
+        # The text is not repeated, because it may contain a password.
+        raise UsageError("this is no URL of a server: give redis://HOST:PORT, or HOST:PORT")
+    options.address = [text]
+    options.tls |= url.scheme in ("rediss", "valkeys")
+    access = access_of(options)
+    access = evolve(
+        access,
+        user=options.user or unquote(url.username or "") or None,
+        password=access.password if url.password is None else unquote(url.password),
+    )
+    return DataView([address], access, database, may_unlock=not options.read_only)
+
+
+def run(options: argparse.Namespace, screen: Screen) -> Report:
+    with contextlib.closing(view_of(options)) as view:
+        view.nodes.refresh()
+        found: Mapping[str, Json]
+        if options.show is not None:
+            found = read_key(view.nodes, bytes_of(options.show), view.sample.usage)
+            screen.say(json.dumps(found, indent=2))
+            return Report(bool(found["exists"]), found)
+        if options.find is not None:
+            found = search(view.nodes, options.find, None)
+            lines = _search_lines(found)
+        elif options.print or options.json:
+            found = _overview(view, screen)
+            lines = _overview_lines(found)
+        else:
+            _serve(view, options)
+            return Report(True)
+    for line in lines:
+        screen.say(line)
+    return Report(not found["notes"], found)
+
+
+def _serve(view: DataView, options: argparse.Namespace) -> None:
+    try:
+        port = BrowsePort(view, options.port)
+    except OSError as failure:
+        raise AdminError(str(failure), "give another --port") from None
+    with contextlib.suppress(KeyboardInterrupt), port:
+        if options.attached:
+            # Ctrl-C in a terminal or a notebook is meant for the other process.
+            signal.signal(signal.SIGINT, signal.SIG_IGN)
+            print(port.page, flush=True)
+            sys.stdin.read()
+            return
+        print(f"{port.page}\nThe data of {view.nodes.seeds[0]}, until Ctrl-C.", flush=True)
+        open_if_seen(port.page)
+        while True:
+            signal.pause()
+
+
+def _overview(view: DataView, screen: Screen) -> dict[str, Json]:
+    """What the page shows when its sample is complete."""
+    view.activity.now()
+    time.sleep(_RATE_S)
+    activity = view.activity.now()
+    while (memory := view.sample.overview(1, view.activity.notable_keys))["is_growing"]:
+        screen.waiting(f"{memory['sampled_keys']} keys are in the sample")
+    screen.waiting("")
+    notes: Any = [memory["notes"], activity["notes"]]
+    return {**activity, "memory": memory, "notes": list(dict.fromkeys(notes[0] + notes[1]))}
+
+
+def _search_lines(found: Mapping[str, Any]) -> Iterator[str]:
+    for each in found["keys"]:
+        yield f"{size(each['bytes'] or 0):>8}  {each['type']:<9}  {each['key']}"
+    rest = f" among about {found['looked_at']:,}; there may be more" if found["cursors"] else ""
+    yield count(len(found["keys"]), "key") + rest
+    yield from found["notes"]
+
+
+def _overview_lines(found: Mapping[str, Any]) -> Iterator[str]:
+    memory, hot, slow, misses = (found[name] for name in ("memory", "hot", "slow", "misses"))
+    sample = f", estimated from {memory['sampled_keys']:,}" if memory["is_estimate"] else ""
+    yield f"memory: {size(memory['bytes'])} in {count(memory['keys'], 'key')}{sample}"
+    for each in memory["patterns"]:
+        yield (
+            f"{each['share'] or 0:>6.0%} {size(each['bytes']):>8} {count(each['keys'], 'key'):>16}"
+            f"  {each['expiring_share']:>4.0%} expire  {each['only_key'] or each['pattern']}"
+        )
+    for name, words in (("other_bytes", "other patterns"), ("unseen_bytes", "not in the sample")):
+        if memory[name]:
+            yield f"{memory[name] / memory['bytes']:>6.0%} {size(memory[name]):>8}  {words}"
+    yield f"hot: {hot['note'] or ('by the share of their node' if hot['keys'] else 'no key')}"
+    for each in hot["keys"]:
+        yield f"{each['share']:>6.0%}  {each['key']}  (node {each['node']})"
+    yield f"slow: {slow['note'] or ('in the last 15 minutes' if slow['commands'] else 'nothing')}"
+    for each in slow["commands"]:
+        yield f"{each['ms']:>6.0f} ms  {each['command']} {each['key'] or ''}  (node {each['node']})"
+    yield f"misses: {misses['note'] or 'by the size of the memory'}"
+    for multiple, ratio in misses["curve"] or ():
+        mark = "  now" if multiple == 1 else ""
+        yield f"{ratio:>6.1%} {size(multiple * misses['curve_bytes']):>8}{mark}"
+    yield from found["notes"]

@@ -1,0 +1,146 @@
+"""What can be learnt about keys without reading their values, and the search for keys."""
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from attrs import frozen
+
+from ...node.client.channel import Command
+from ..admin.screen import Json
+from ..common.wire import Reply
+from .names import glob_of, shown
+from .nodes import Node, Nodes, from_each, list_of, maybe_number
+
+#: How many keys are measured at once, and how many one SCAN looks at.
+BATCH_KEYS: Final = 50
+SCAN_KEYS: Final = 100
+#: How many keys a sample or a search looks at, until the user asks for more.
+BUDGET_KEYS: Final = 10_000
+LISTED_MAX: Final = 200
+#: Longer names are not kept.
+KEY_BYTES_MAX: Final = 10_000
+#: Nodes find their hot keys by the first argument of a pipeline; this one has none.
+NOT_HOT: Final = ("PING",)
+_SEARCH_S: Final = 3.0
+_DAY_S: Final = 86_400
+
+
+@frozen
+class Usage:
+    """What the eviction policy of a node lets us know about the use of a key."""
+
+    name: str
+    subcommand: str
+    #: Keys with these values count as unused.
+    unused: range
+
+
+_READS: Final = Usage("reads", "FREQ", range(1))
+#: A new key has a count of 5.
+_FREQUENCY: Final = Usage("frequency", "FREQ", range(6))
+_IDLE: Final = Usage("idle_s", "IDLETIME", range(_DAY_S, 2**63))
+
+
+def usage_under(policy: str) -> Usage:
+    return _READS if "adaptive" in policy else _FREQUENCY if "lfu" in policy else _IDLE
+
+
+@frozen
+class Measured:
+    """A key as it was seen; None stands for what the node did not tell, or for no expiry."""
+
+    key: bytes
+    node: Node
+    type: str
+    size: int | None
+    left_ms: int | None
+    use: int | None
+
+    def as_json(self) -> dict[str, Json]:
+        return {
+            "key": shown(self.key),
+            "node": self.node.ordinal,
+            "type": self.type,
+            "bytes": self.size,
+            "expires_in_ms": self.left_ms,
+        }
+
+
+def measuring(key: bytes, usage: Usage) -> list[Command]:
+    """The commands whose replies `maybe_measured` needs; the first is as good as `NOT_HOT`."""
+    return [
+        ("MEMORY", "USAGE", key),
+        ("TYPE", key),
+        ("PTTL", key),
+        ("OBJECT", usage.subcommand, key),
+    ]
+
+
+def maybe_measured(key: bytes, node: Node, replies: Sequence[Reply]) -> Measured | None:
+    """None if the key is gone, or is not ours to see."""
+    size, kind, left_ms, use = replies
+    if not isinstance(kind, bytes) or kind == b"none":
+        return None
+    left = left_ms if isinstance(left_ms, int) and left_ms >= 0 else None
+    return Measured(key, node, shown(kind), maybe_number(size), left, maybe_number(use))
+
+
+def measure(node: Node, keys: Sequence[bytes], usage: Usage) -> list[Measured]:
+    """Measure keys, within the budget."""
+    found = []
+    keys = [key for key in keys if len(key) <= KEY_BYTES_MAX]
+    for start in range(0, len(keys), BATCH_KEYS):
+        some = keys[start : start + BATCH_KEYS]
+        replies = node.batch([words for key in some for words in measuring(key, usage)])
+        found += [
+            maybe_measured(key, node, replies[4 * index : 4 * index + 4])
+            for index, key in enumerate(some)
+        ]
+    return [each for each in found if each is not None]
+
+
+def scan_step(node: Node, cursor: str, *more: bytes) -> tuple[str, list[bytes]]:
+    """One SCAN within the budget: the next cursor, and keys."""
+    command: Command = ("SCAN", cursor, "COUNT", SCAN_KEYS, *more)
+    after, keys = list_of(node, command, node.batch([command])[0])
+    names = [key for key in list_of(node, command, keys) if isinstance(key, bytes)]
+    return shown(after) if isinstance(after, bytes) else "0", names
+
+
+def largest_first(keys: Sequence[Measured]) -> list[Json]:
+    ordered = sorted(keys, key=lambda each: (-(each.size or 0), each.key))
+    return [each.as_json() for each in ordered[:LISTED_MAX]]
+
+
+def search(nodes: Nodes, pattern: str, cursors: Mapping[str, str] | None) -> dict[str, Json]:
+    """Look for keys, within the budget; the `cursors` of the result continue the search."""
+    nodes.refresh()
+    starts = cursors or {str(node.ordinal): "0" for node in nodes.primaries}
+    asked = [node for node in nodes.members if str(node.ordinal) in starts]
+    deadline_s = time.monotonic() + _SEARCH_S
+
+    def look(node: Node) -> tuple[str, int, list[Measured]]:
+        cursor, looked, keys = starts[str(node.ordinal)], 0, list[bytes]()
+        while looked * len(asked) < BUDGET_KEYS and len(keys) * len(asked) < LISTED_MAX:
+            cursor, more = scan_step(node, cursor, b"MATCH", glob_of(pattern))
+            keys += more
+            looked += SCAN_KEYS
+            if cursor == "0" or time.monotonic() > deadline_s:
+                break
+        return cursor, looked, measure(node, list(dict.fromkeys(keys)), _IDLE)
+
+    notes: list[str] = []
+    results = dict(from_each(asked, look, notes))
+    going_on = {str(node.ordinal): starts[str(node.ordinal)] for node in asked}
+    for node, (cursor, _, _) in results.items():
+        going_on[str(node.ordinal)] = cursor
+        if cursor == "0":
+            del going_on[str(node.ordinal)]
+    return {
+        "pattern": pattern,
+        "keys": [each.as_json() for _, _, found in results.values() for each in found],
+        "looked_at": sum(looked for _, looked, _ in results.values()),
+        "cursors": going_on or None,
+        "notes": notes,
+    }

@@ -1,0 +1,66 @@
+// The lock, and changes. Each change shows its command before it is sent. The lock here only shows
+// what the process has decided.
+
+import { $, button, cut, fill, h, toast, update } from './dom.js';
+import { ask, known } from './server.js';
+import { number, rounded, sentence } from './words.js';
+
+let isUnlocked = false;
+
+export const changed = () => dispatchEvent(new Event('changed'));
+
+// A word as it is typed in the console.
+export const quoted = word => (/^[^\s"'\\]+$/.test(word) ? word : `"${word.replace(/\\(?!x[0-9a-f]{2})|"/g, '\\$&').replaceAll('\n', '\\n')}"`);
+
+export function showLock({ unlocked_s }) {
+  isUnlocked = unlocked_s > 0;
+  document.body.classList.toggle('unlocked', isUnlocked);
+  $('shackle').setAttribute('d', isUnlocked ? 'M3 6V4a3 3 0 0 1 5.8-1.2' : 'M3 6V4a3 3 0 0 1 6 0v2');
+  update($('locked'), ($('lock').ariaLabel = isUnlocked ? `Unlocked for ${Math.ceil(unlocked_s / 60)} min` : 'Read-only'));
+}
+
+// The dialog stays open if `send` answers with an error, so that nothing typed is lost.
+function confirm(title, body, verb, send, then) {
+  const problem = h('p.signal', { role: 'alert' }), go = h('button.go', verb);
+  async function onsubmit(event) {
+    event.preventDefault();
+    if (go.ariaDisabled) return;
+    go.ariaDisabled = 'true';
+    const answer = await send();
+    go.ariaDisabled = null;
+    if (answer.error) return fill(problem, sentence(answer));
+    $('ask').close();
+    then(answer);
+  }
+  $('ask').replaceChildren(h('form', { onsubmit }, h('h2', { id: 'question' }, title), body, problem, h('footer', button('Cancel', () => $('ask').close(), 'line'), go)));
+  $('ask').showModal();
+}
+
+export function unlock(then) {
+  const { server = 'this server', requests_per_second: rate, may_unlock } = known.activity ?? {};
+  if (may_unlock === false) return toast('This page was started with --read-only, and cannot be unlocked.');
+  const warning = `${rate ? `It is answering about ${number(rounded(rate))} requests a second, and nothing` : 'Nothing'} can be undone. The page locks itself again after 15 minutes.`;
+  confirm(`Allow changes to ${server}?`, h('p.soft', warning), 'Unlock', () => ask('lock', { unlock: true }), answer => {
+    showLock(answer);
+    then?.();
+  });
+}
+
+export async function toggleLock() {
+  if (!isUnlocked) return unlock();
+  const answer = await ask('lock', { unlock: false });
+  answer.error ? toast(sentence(answer)) : showLock(answer);
+}
+
+// `write` makes the command from the text. It is sent only if `read` still answers with this `version`.
+export function change(what) {
+  if (!isUnlocked) return unlock(() => change(what));
+  const { title, text, isLine, write, read = [], version = '' } = what, preview = h('code');
+  const command = () => write(field?.value);
+  const oninput = () => fill(preview, cut(command().map(quoted).join(' '), 300));
+  const field = text == null ? null : h(isLine ? 'input' : 'textarea', { 'aria-labelledby': 'question', rows: isLine ? null : Math.min(12, 1 + text.split('\n').length + Math.floor(text.length / 60)), spellcheck: false, oninput });
+  if (field) field.value = text;
+  oninput();
+  const promise = read.length > 0 && h('p.soft.small', 'It is sent only if nobody has changed this since you opened it. Write any byte as \\xNN.');
+  confirm(title, [field, preview, promise], 'Send', () => ask('change', { command: command(), if: read, version }), changed);
+}

@@ -1,0 +1,31 @@
+// Questions to the process that serves this page, and its latest answers.
+
+import { readToken } from '../token.js';
+import { h } from './dom.js';
+
+const token = readToken();
+
+export const known = { activity: null, memory: null };
+
+// Whole numbers in values may have more digits than a Number.
+const exact = (_, value, context) => (Number.isInteger(value) && !Number.isSafeInteger(value) && /^-?\d+$/.test(context?.source) ? BigInt(context.source) : value);
+
+// The answer has `error` and `next` if something went wrong.
+export async function ask(what, body = {}) {
+  try {
+    const headers = { Authorization: `Bearer ${token}`, 'Content-Type': 'application/json' };
+    const response = await fetch(what, { method: 'POST', headers, body: JSON.stringify(body) });
+    if (response.status === 403) return { error: 'this page has no token, or an old one', next: 'open the whole address that was printed' };
+    return JSON.parse(await response.text(), what === 'key' ? exact : undefined);
+  } catch (failure) {
+    if (!(failure instanceof TypeError)) throw failure;
+    return { error: 'the program that serves this page has ended', next: 'start it again' };
+  }
+}
+
+export const isCluster = () => Boolean(known.activity?.is_cluster);
+export const primaries = () => known.activity?.nodes.filter(node => node.role === 'primary') ?? [];
+export const nodeName = n => (isCluster() ? `node ${n}` : 'the server');
+// The class that gives something the colour of a node's shard.
+export const colour = n => `s${(known.activity?.nodes.find(node => node.number === n)?.shard ?? 0) % 8}`;
+export const dot = n => isCluster() && h(`span.dot.${colour(n)}`, { title: `node ${n}` }, n);

@@ -1,0 +1,78 @@
+// Beside every screen: what is hot, what is slow, and what more memory would bring.
+
+import { $, bar, dress, h, href, name, svg, update } from './dom.js';
+import { colour, dot, isCluster, known, nodeName } from './server.js';
+import { many, number, percent, rounded, short, size } from './words.js';
+
+// From here on, clients notice a command.
+const SLOW_MS = 100;
+const MULTIPLES = { 0.125: 'An eighth of', 0.25: 'A quarter of', 0.5: 'Half', 2: 'Twice', 4: 'Four times', 8: 'Eight times' };
+
+function showHot({ keys, commands, note }) {
+  const [first] = keys;
+  if (first) {
+    update($('hottest'), `One key gets ${percent(first.share)} of ${nodeName(first.node)}'s requests.`);
+    return update($('hot'), h('p', `The hottest keys, by their share of ${isCluster() ? "their node's" : 'the'} recent requests; estimated.`),
+      keys.map(({ key, share, node }) => h('a.row', { href: href('key', key) }, dot(node), h('span.cut', name(key)), bar(share / first.share, colour(node)), h('span', percent(share)))));
+  }
+  update($('hottest'), commands.length ? `${commands[0].command} is the busiest command.` : note ? 'No requests are seen.' : 'No key is hot.');
+  update($('hot'), h('p', note ?? 'No key gets a noticeable share of the requests.', commands.length > 0 && ' Commands a second:'),
+    commands.map(({ command, per_second }) => h('p.row', h('span.cut', name(command)), bar(per_second / commands[0].per_second), h('span', number(rounded(per_second))))));
+}
+
+function showSlow({ commands, note }) {
+  const [first] = commands, ms = each => h(`span.${each.ms >= SLOW_MS ? 'signal' : ''}`, `${number(short(each.ms))}\u00a0ms`);
+  update($('slowest'), first ? [`${first.command} held up ${nodeName(first.node)} for `, ms(first), '.'] : note ? 'Slow commands are not known.' : 'Nothing was slow.');
+  update($('slow'), h('p', note ?? (first ? 'The slowest commands of the last 15 minutes.' : 'The slow log has nothing from the last 15 minutes.')),
+    commands.map(each => h(each.key === null ? 'p.row' : 'a.row', { href: each.key === null ? null : href('key', each.key) },
+      dot(each.node), h('span.cut', name(`${each.command} ${each.key ?? ''}`)), each.count > 1 && h('span.soft.small', `${each.count}×`), ms(each))));
+}
+
+// The multiple of today's memory that is being tried.
+let tried = 2;
+
+function verdict({ curve, ratio, evicted_keys, limit_bytes }) {
+  if (evicted_keys === 0 && (!curve || tried > 1)) return `More memory would not help: ${limit_bytes ? 'nothing is evicted' : 'there is no limit'}.`;
+  const then = curve?.find(([multiple]) => multiple === tried)?.[1];
+  if (ratio == null) return evicted_keys == null ? 'Misses are not known.' : 'Nothing was read yet.';
+  if (then == null || tried === 1) return `With today's memory, ${percent(ratio)} of all reads miss.`;
+  const lead = `${MULTIPLES[tried] ?? `${tried} times`} the memory would`;
+  if (Math.abs(then - ratio) < 0.005) return `${lead} hardly change the misses.`;
+  return then < ratio ? `${lead} cut misses by ${percent(1 - then / ratio)}.` : `${lead} raise misses to ${percent(then)} of all reads.`;
+}
+
+function showMisses() {
+  const { misses } = known.activity, { curve, curve_bytes, ratio, note, evicted_per_second } = misses;
+  update($('more'), verdict(misses));
+  update($('misses'), curve ? 'Reads that find nothing, by size of the memory; estimated.' : [ratio != null && `${percent(ratio)} of all reads have found nothing. `, evicted_per_second > 0 && `About ${many(rounded(evicted_per_second), 'key')} a second are evicted. `, note]);
+  $('curve').toggleAttribute('hidden', !curve);
+  if (!curve) return;
+  const last = curve.length - 1, top = Math.max(0.01, ...curve.map(([, share]) => share));
+  const x = i => 6 + (i * 312) / Math.max(1, last), y = share => 176 - (share / top) * 150;
+  const line = curve.map(([, share], i) => `${i ? 'L' : 'M'}${x(i)} ${y(share)}`).join('');
+  dress($('curve'), [], [{ 'aria-valuemin': curve[0][0], 'aria-valuemax': curve[last][0], 'aria-valuenow': tried, 'aria-valuetext': $('more').textContent },
+    svg('path', { d: `${line}V176H6z`, fill: 'var(--faint)' }), svg('path', { d: 'M6 176H318', stroke: 'var(--soft)' }),
+    svg('path', { d: line, fill: 'none', stroke: 'var(--ink)', 'stroke-width': 2, 'stroke-linejoin': 'round', 'stroke-linecap': 'round' }),
+    curve.map(([multiple, share], i) => {
+      const isNow = multiple === 1, isMarked = isNow || multiple === tried, anchor = i === 0 ? 'start' : i === last ? 'end' : 'middle', look = isMarked ? 'strong' : null;
+      return [isMarked && svg('path', { d: `M${x(i)} ${y(share)}V176`, stroke: 'var(--soft)', 'stroke-dasharray': isNow ? null : '2 3' }),
+        isMarked && svg('circle', { cx: x(i), cy: y(share), r: isNow ? 6 : 5, fill: isNow ? 'var(--ink)' : 'var(--paper)', stroke: 'var(--ink)', 'stroke-width': 2 }),
+        svg('text', { x: x(i) - (i % last ? 6 : 0), y: y(share) - 13, 'text-anchor': i === last ? 'end' : 'start', class: look }, `${short(share * 100)} %`, isNow && ' now'),
+        svg('text', { x: x(i), y: 195, 'text-anchor': anchor, class: look }, size(curve_bytes * multiple))];
+    })]);
+}
+
+function tryPoint(indexOf) {
+  const { curve } = known.activity.misses, now = curve.findIndex(([multiple]) => multiple === tried);
+  [tried] = curve[Math.max(0, Math.min(curve.length - 1, indexOf(now, curve.length - 1)))];
+  showMisses();
+}
+
+$('curve').onpointermove = $('curve').onpointerdown = event => tryPoint((_, last) => Math.round((event.offsetX / $('curve').clientWidth) * last));
+$('curve').onkeydown = event => tryPoint(now => now + (event.key === 'ArrowRight') - (event.key === 'ArrowLeft'));
+
+export function showSide() {
+  showHot(known.activity.hot);
+  showSlow(known.activity.slow);
+  showMisses();
+}

@@ -1,0 +1,30 @@
+// Numbers as words. Estimates are rounded, so that they don't look exact.
+
+const UNITS = [[1e12, 'TB'], [1e9, 'GB'], [1e6, 'MB'], [1e3, 'KB']];
+const SPANS = [[86_400, 'day'], [3600, 'hour'], [60, 'minute']];
+
+export const number = n => n.toLocaleString('en');
+export const rounded = n => +n.toPrecision(2);
+export const short = n => (n < 10 ? +n.toFixed(1) : Math.round(n));
+export const percent = share => `${share > 0 && share < 0.005 ? '<1' : Math.round(share * 100)}\u00a0%`;
+export const many = (n, word) => (n === 1 ? `one ${word}` : `${n >= 1e6 ? `${short(n / 1e6)} million` : number(n)} ${word.replace(/ry$/, 'rie')}s`);
+export const capital = text => text[0].toUpperCase() + text.slice(1);
+export const sentence = answer => `${capital(answer.error.replace(/\.$/, ''))}: ${answer.next}.`;
+
+export function size(bytes) {
+  if (bytes == null) return 'unknown';
+  const n = rounded(bytes), [unit, word] = UNITS.find(([each]) => n >= each) ?? [];
+  return unit ? `${(n / unit).toFixed(n < 10 * unit ? 1 : 0)}\u00a0${word}` : `${Math.round(bytes)}\u00a0bytes`;
+}
+
+export function time(ms) {
+  const seconds = ms / 1000, [unit, word] = SPANS.find(([each]) => seconds >= 2 * each) ?? [1, 'second'];
+  return many(Math.round(seconds / unit), word).replace('60 minutes', 'an hour').replace('24 hours', 'a day').replace('60 seconds', 'a minute');
+}
+
+// What the eviction policy lets us know about the use of keys.
+export const USAGE = {
+  reads: { unused: 'never read', classes: ['never', 'once', '2 to 14 times', 'more often'], title: 'How often they were read', one: n => (n ? `It was read ${n < 15 ? many(n, 'time').replace('one time', 'once') : 'at least 15 times'}.` : 'It was never read.') },
+  frequency: { unused: 'rarely used', classes: ['rarely', 'now and then', 'often', 'very often'], title: 'How often they are used', one: n => `Its use counter is at ${n}, of 255.` },
+  idle_s: { unused: 'unused for a day', classes: ['this minute', 'this hour', 'within a day', 'before that'], title: 'When they were last used', one: s => (s < 2 ? 'It was used just now.' : `It was last used ${time(s * 1000)} ago.`) },
+};

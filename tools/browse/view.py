@@ -1,0 +1,125 @@
+"""The view "Data": the requests of its page, and the lock.
+
+Owns the addresses below `/data/`. Rules: whoever calls `answer` has checked the token. The view is
+read-only until it is unlocked, and locks itself again; the page cannot get round that, because it
+is decided here. The password never leaves this process, except for the nodes.
+"""
+
+import time
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from ...node.http.conversation import RefusalError, Response
+from ...slots.address import Address
+from ..admin.connection import Access
+from ..admin.failures import AdminError
+from ..admin.screen import Json
+from ..common.web import json_response
+from .activity import Activity
+from .console import Console, LockedError, command_list
+from .keys import search
+from .memory import MemorySample
+from .names import bytes_of
+from .nodes import Nodes
+from .values import read_key
+
+#: How long a node may take to answer, before the rest is shown without it.
+PATIENCE_S: Final = 2.0
+_UNLOCKED_S: Final = 15 * 60
+#: How long one request samples; the page asks again, and so its picture sharpens.
+_STEP_S: Final = 0.8
+
+_Body = Mapping[str, object]
+
+
+class DataView:
+    """Answers questions about one server or cluster, from any thread."""
+
+    def __init__(
+        self,
+        seeds: Sequence[Address],
+        access: Access,
+        database: int = 0,
+        *,
+        may_unlock: bool = True,
+        has_ring: bool = False,
+    ) -> None:
+        """Nothing is sent before the first question. `has_ring`: the other view is served, too."""
+        self._has_ring = has_ring
+        self._may_unlock = may_unlock
+        self._open(Nodes(seeds, access, database))
+
+    def _open(self, nodes: Nodes) -> None:
+        self._unlocked_until_s = 0.0
+        self.nodes = nodes
+        self.sample = MemorySample(nodes)
+        self.activity = Activity(nodes)
+        self._console = Console(nodes, lambda: self._unlocked_s() > 0)
+
+    def close(self) -> None:
+        self.nodes.close()
+
+    def _unlocked_s(self) -> float:
+        # The monotonic clock stands still while a laptop sleeps.
+        return max(0.0, self._unlocked_until_s - time.time())
+
+    def answer(self, name: str, body: _Body) -> Response:
+        """The response to `POST /data/NAME`; raises RefusalError if that makes no sense."""
+        try:
+            return json_response(200, self._document(name, body))
+        except AdminError as failure:
+            # The request was fine, and browsers log any other status as an error of the page.
+            is_locked = isinstance(failure, LockedError)
+            error = {"error": failure.text, "next": failure.way_out, "is_locked": is_locked}
+            return json_response(200, error)
+
+    def _document(self, name: str, body: _Body) -> Json:
+        match name, body:
+            case "activity", _:
+                return {**self.activity.now(), **self._lock_state(), "has_ring": self._has_ring}
+            case "memory", _:
+                if body.get("again"):
+                    self.sample.restart()
+                if body.get("more"):
+                    self.sample.extend()
+                return self.sample.overview(_STEP_S, self.activity.notable_keys)
+            case "pattern", {"pattern": str(pattern)}:
+                return self.sample.details(pattern)
+            case "neighbours", {"key": str(key)}:
+                return self.sample.neighbours(bytes_of(key))
+            case "search", {"pattern": str(pattern), "cursors": None | dict() as cursors}:
+                return search(self.nodes, pattern, cursors and _cursors(cursors))
+            case "key", {"key": str(key), "cursor": str(cursor)} if cursor.isascii():
+                return read_key(self.nodes, bytes_of(key), self.sample.usage, cursor)
+            case "commands", _:
+                return command_list()
+            case "console", {"line": str(line)}:
+                return self._console.run(line)
+            case "change", {"command": [_, _, *_] as words, "if": [*read], "version": str(version)}:
+                self._console.change(_words(words), _words(read), version)
+                return {}
+            case "lock", {"unlock": bool(is_unlocking)}:
+                if is_unlocking and not self._may_unlock:
+                    raise AdminError("this page cannot be unlocked", "start it without --read-only")
+                self._unlocked_until_s = time.time() + _UNLOCKED_S if is_unlocking else 0
+                return self._lock_state()
+            case "database", {"number": int(number)} if number >= 0:
+                old, new = self.nodes, Nodes(self.nodes.seeds, self.nodes.access, int(number))
+                new.refresh()
+                self._open(new)
+                old.close()
+                return {}
+        raise RefusalError(400, f"/data/{name[:50]} does not take this", "use the page itself")
+
+    def _lock_state(self) -> dict[str, Json]:
+        return {"unlocked_s": round(self._unlocked_s()), "may_unlock": self._may_unlock}
+
+
+def _words(texts: Sequence[object]) -> list[bytes]:
+    return [bytes_of(str(text)) for text in texts]
+
+
+def _cursors(cursors: Mapping[str, object]) -> dict[str, str]:
+    if not all(isinstance(each, str) and each.isascii() for each in cursors.values()):
+        raise RefusalError(400, "these are no cursors", "send those of the last answer")
+    return {number: str(cursor) for number, cursor in cursors.items()}

@@ -1,0 +1,287 @@
+"""The web server of the live page: HTTP on this machine, in a thread of its own.
+
+Owns the sockets, and who may use them. Rules:
+
+* Other web pages must not reach us. `Host` has to be this machine with our port
+  (another name could be made to point here), `Origin` has to be our own or missing, and everything
+  but the page's files needs the token, which no other page can know. A GET changes nothing.
+* A client that is slow, silent or talks nonsense costs nothing but its own connection.
+"""
+
+import contextlib
+import hmac
+import json
+import os
+import secrets
+import socket
+import sys
+import threading
+import time
+import traceback
+import webbrowser
+from collections.abc import Awaitable, Callable, Mapping
+from importlib import resources
+from typing import Final, Self
+
+import trio
+from attrs import frozen
+
+from ...node.http.conversation import (
+    Conversation,
+    RefusalError,
+    Request,
+    Response,
+    encode_response,
+    header_lines,
+)
+
+DEFAULT_PORT: Final = 7080
+BODY_BYTES_MAX: Final = 64 * 1024
+#: The files and the requests of the view "Data" are below this path.
+DATA_PATH: Final = "/data/"
+_LOOPBACK: Final = "127.0.0.1"
+#: If the default port is in use, the next ones are tried.
+_TRIES: Final = 100
+_CHUNK_BYTES: Final = 64 * 1024
+#: The time limit for receiving a request, and for sending the response.
+_PATIENCE_S: Final = 30.0
+_CONNECTIONS_MAX: Final = 100
+_PACKAGES: Final = {"": "clustrio.tools.laboratory.page", "data": "clustrio.tools.browse"}
+_TYPES: Final = {
+    "html": "text/html; charset=utf-8",
+    "css": "text/css; charset=utf-8",
+    "js": "text/javascript; charset=utf-8",
+    "svg": "image/svg+xml",
+}
+_POLICY: Final = (
+    "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; "
+    "img-src 'self'; base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
+)
+_COMMON_HEADERS: Final = header_lines(
+    ("Content-Security-Policy", _POLICY),
+    ("X-Content-Type-Options", "nosniff"),
+    ("Referrer-Policy", "no-referrer"),
+    ("Cross-Origin-Resource-Policy", "same-origin"),
+    ("Cache-Control", "no-store"),
+)
+
+#: An answer that keeps the connection for itself.
+Streaming = Callable[[trio.SocketStream], Awaitable[None]]
+
+
+@frozen
+class PortGuard:
+    """Decides who may use the port."""
+
+    port: int
+    token: str
+
+    @property
+    def hosts(self) -> frozenset[str]:
+        """The accepted values of the Host header."""
+        return frozenset(f"{name}:{self.port}" for name in ("127.0.0.1", "[::1]", "localhost"))
+
+    def check_page(self, request: Request) -> None:
+        """Check that the request comes from our own page, or from no page; raises RefusalError."""
+        if request.headers.get("host", "").lower() not in self.hosts:
+            raise RefusalError(
+                403, "this is not our name", f"ask for http://127.0.0.1:{self.port}/"
+            )
+        origin = request.headers.get("origin")
+        if origin is not None and origin.lower().removeprefix("http://") not in self.hosts:
+            raise RefusalError(403, "another web page may not do this", "use the live page itself")
+
+    def check_token(self, request: Request) -> None:
+        """Check the token; raises RefusalError."""
+        given = request.headers.get("authorization", "").encode()
+        if not hmac.compare_digest(given, f"Bearer {self.token}".encode()):
+            next_step = "send 'Authorization: Bearer TOKEN'; 'clustrio page' prints the address"
+            raise RefusalError(403, "the token is missing or wrong", next_step)
+
+
+class WebPort:
+    """A context manager that serves what a subclass answers."""
+
+    def __init__(self, port: int | None = None, host: str = _LOOPBACK) -> None:
+        """Without `port`, a free one is used; raises OSError."""
+        self._listeners = _listen(port, host)
+        number = self._listeners[0].getsockname()[1]
+        self.guard = PortGuard(number, secrets.token_hex(16))
+        self.url = f"http://{_LOOPBACK}:{number}/"
+        self._started = threading.Event()
+        self._thread = threading.Thread(
+            target=trio.run, args=[self._serve], name="clustrio-control", daemon=True
+        )
+
+    def __enter__(self) -> Self:
+        self._thread.start()
+        self._started.wait()
+        return self
+
+    def __exit__(self, *exc_info: object) -> None:
+        with contextlib.suppress(trio.RunFinishedError):
+            self._token.run_sync_soon(self._nursery.cancel_scope.cancel)
+        self._thread.join()
+
+    # --- in our own thread ------------------------------------------------------------------
+
+    def begin(self, nursery: trio.Nursery) -> None:
+        """Start what has to run beside the requests."""
+
+    async def answer(self, request: Request) -> Response | Streaming:
+        """The answer to a request; raises RefusalError."""
+        raise NotImplementedError
+
+    async def in_thread(self, work: Callable[..., Response], *arguments: object) -> Response:
+        """Make a response without holding up other requests, or our end."""
+        return await trio.to_thread.run_sync(work, *arguments, abandon_on_cancel=True)
+
+    async def _serve(self) -> None:
+        self._token = trio.lowlevel.current_trio_token()
+        self._connection_count = 0
+        async with trio.open_nursery() as nursery:
+            self._nursery = nursery
+            self.begin(nursery)
+            listeners = [
+                trio.SocketListener(trio.socket.from_stdlib_socket(listener))
+                for listener in self._listeners
+            ]
+            nursery.start_soon(trio.serve_listeners, self._serve_client, listeners)
+            self._started.set()
+
+    async def _serve_client(self, stream: trio.SocketStream) -> None:
+        if self._connection_count >= _CONNECTIONS_MAX:
+            await stream.aclose()
+            return
+        self._connection_count += 1
+        try:
+            await self._converse(stream)
+        except (trio.BrokenResourceError, trio.ClosedResourceError, trio.TooSlowError):
+            # The client has disconnected.
+            return
+        finally:
+            self._connection_count -= 1
+            await trio.aclose_forcefully(stream)
+
+    async def _converse(self, stream: trio.SocketStream) -> None:
+        """Answer the requests on a connection, one after the other."""
+        conversation = Conversation(BODY_BYTES_MAX)
+        try:
+            keeps_open = True
+            while keeps_open:
+                request = None
+                try:
+                    with trio.fail_after(_PATIENCE_S):
+                        request = await _next_request(conversation, stream)
+                    if request is None:
+                        return
+                    answer = await self._answer(request)
+                except RefusalError as refusal:
+                    answer = refusal_response(refusal)
+                if not isinstance(answer, Response):
+                    await answer(stream)
+                    return
+                await send(stream, encode_response(answer, int(time.time()), request))
+                keeps_open = request is not None and request.keeps_open
+        finally:
+            conversation.close()
+
+    async def _answer(self, request: Request) -> Response | Streaming:
+        try:
+            return await self.answer(request)
+        except RefusalError as refusal:
+            return refusal_response(refusal)
+        except Exception as failure:
+            # A bug: only this request fails, and the error is logged.
+            traceback.print_exc()
+            next_step = "please report it, with what was printed in the terminal"
+            return refusal_response(RefusalError(500, f"this is a bug: {failure!r}", next_step))
+
+
+def _listen(wanted: int | None, host: str) -> list[socket.socket]:
+    """Listen on the same port for IPv4 and IPv6; raises OSError."""
+    candidates = [wanted] if wanted else range(DEFAULT_PORT, DEFAULT_PORT + _TRIES)
+    for port in candidates:
+        try:
+            listeners = [socket.create_server((host, port))]
+        except OSError:
+            continue
+        # Not every machine supports IPv6.
+        with contextlib.suppress(OSError):
+            listeners.append(socket.create_server(("::1", port), family=socket.AF_INET6))
+        return listeners
+    raise OSError(f"port {wanted or DEFAULT_PORT} is already in use: choose another")
+
+
+async def _next_request(conversation: Conversation, stream: trio.SocketStream) -> Request | None:
+    """The next request; None if the connection was closed. Raises RefusalError."""
+    while (request := conversation.next_request()) is None:
+        if interim := conversation.interim():
+            await stream.send_all(interim)
+        data = await stream.receive_some(_CHUNK_BYTES)
+        if not data:
+            return None
+        conversation.receive(bytes(data))
+    return request
+
+
+async def send(stream: trio.SocketStream, data: bytes) -> None:
+    with trio.fail_after(_PATIENCE_S):
+        await stream.send_all(data)
+
+
+# ---- requests and responses ----------------------------------------------------------------------
+
+
+def json_body(request: Request) -> Mapping[str, object]:
+    kind = request.headers.get("content-type", "").partition(";")[0].strip().lower()
+    if kind != "application/json":
+        # Forms on other pages can send any other content type.
+        raise RefusalError(400, "the body is no JSON", "send 'Content-Type: application/json'")
+    try:
+        body = json.loads(request.body or b"{}")
+    except (ValueError, RecursionError):
+        raise RefusalError(400, "the body is no valid JSON", "send an object, such as {}") from None
+    if not isinstance(body, dict):
+        raise RefusalError(400, "the body is no JSON object", "send an object, such as {}")
+    return body
+
+
+def page_file(path: str) -> Response:
+    """A file of the page, by its path without the first slash; raises RefusalError."""
+    folder, _, name = path.rpartition("/")
+    name = name or "index.html"
+    kind = _TYPES.get(name.rpartition(".")[2])
+    if kind is not None and folder in _PACKAGES and len(name) < 100 and "\0" not in name:
+        file = resources.files(_PACKAGES[folder]).joinpath("static", name)
+        if file.is_file() and not path.startswith("/"):
+            return response_of(200, kind, file.read_bytes())
+    raise RefusalError(404, f"there is no {path[:100]!r}", "begin at /")
+
+
+def response_of(status: int, content_type: str, body: bytes) -> Response:
+    return Response(status, header_lines(("Content-Type", content_type)) + _COMMON_HEADERS, body)
+
+
+def json_response(status: int, value: object) -> Response:
+    return response_of(status, "application/json", json.dumps(value).encode() + b"\n")
+
+
+def refusal_response(refusal: RefusalError) -> Response:
+    return json_response(refusal.status, {"error": str(refusal), "next": refusal.next_step})
+
+
+# ---- the browser ---------------------------------------------------------------------------------
+
+
+def open_if_seen(url: str) -> None:
+    """Open a page, if there is a screen."""
+    if can_be_seen(os.environ, sys.platform, is_terminal=sys.stdout.isatty()):
+        webbrowser.open(url)
+
+
+def can_be_seen(environment: Mapping[str, str], platform: str, *, is_terminal: bool) -> bool:
+    """Whether there is a screen with a user."""
+    if not is_terminal or "CI" in environment or "SSH_CONNECTION" in environment:
+        return False
+    return platform == "darwin" or "DISPLAY" in environment or "WAYLAND_DISPLAY" in environment

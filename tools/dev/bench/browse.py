@@ -1,0 +1,135 @@
+"""`python -m clustrio.tools.dev.bench.browse`: the view "Data" on a large cluster.
+
+Three shards get keys in 20 patterns. Chromium opens the view, and its first picture is compared
+with the truth. A bystander reads from one node, first alone and then while the view samples and
+searches. The exit code is 1 if a goal is missed.
+"""
+
+import argparse
+import json
+import sys
+import time
+from binascii import crc_hqx
+from contextlib import ExitStack, closing
+from typing import Any, Final
+
+from ....slots.address import Address
+from ....slots.hashing import SLOT_COUNT
+from ...admin.connection import Access
+from ...browse.cli import BrowsePort
+from ...browse.keys import search
+from ...browse.view import PATIENCE_S, DataView
+from ...common.wire import Caller
+from ...local.cluster import LocalCluster
+from ..browser import Browser
+from .limit.waits import waits_during
+from .measure import require_program
+
+_NAMES: Final = (
+    "user:*:cart product:* session:* search:*:page user:*:profile seen:* rate:* thumb:* order:* "
+    "order:*:items stock:* price:* token:* feed:* lock:* geo:* mail:* job:* flag:* event:*"
+)
+_GOALS: Final = {"first picture, s": 2, "largest error, points": 3, "p99 meanwhile, ms": 5}
+_BATCH: Final = 20_000
+#: Each pattern has values of this many sizes.
+_SIZES: Final = 4
+#: Keeps the answer that the first picture is drawn from, and when that was.
+_FIRST_PICTURE: Final = """new MutationObserver((_, observer) => {
+  if (!document.querySelector('.tile')) return;
+  observer.disconnect();
+  const ms = performance.now();
+  import('/data/server.js').then(({ known }) => (window.first = { ms, ...known.memory }));
+}).observe(document, { childList: true, subtree: true })"""
+
+
+def _fill(cluster: LocalCluster, key_count: int) -> dict[str, int]:
+    """Write the keys; returns the bytes of each pattern."""
+    patterns = _NAMES.split()
+    weights = [1 / rank for rank in range(1, len(patterns) + 1)]
+    truth = {}
+    with ExitStack() as stack:
+        callers = [stack.enter_context(closing(Caller(node.port))) for node in cluster.nodes]
+        slots = [node.own_line().slots for node in cluster.nodes]
+        owners = [[slot in own for own in slots].index(True) for slot in range(SLOT_COUNT)]
+        for caller in callers:
+            caller.send(("CLIENT", "REPLY", "OFF"))
+        for rank, (pattern, weight) in enumerate(zip(patterns, weights, strict=True)):
+            print(f"writing {pattern}", file=sys.stderr, flush=True)
+            count = round(key_count * weight / sum(weights))
+            form = pattern.replace("*", "%07d").encode()
+            head = b"*3\r\n$3\r\nSET\r\n$%d\r\n" % len(form % 0)
+            lengths = [(10 + rank * 7 % 30) * (1 + size) for size in range(_SIZES)]
+            tails = [b"\r\n$%d\r\n%b\r\n" % (length, b"x" * length) for length in lengths]
+            for start in range(0, count, _BATCH):
+                parts: list[list[bytes]] = [[] for _ in callers]
+                for number in range(start, min(count, start + _BATCH)):
+                    key = form % number
+                    parts[owners[crc_hqx(key, 0) % SLOT_COUNT]] += head, key, tails[number % _SIZES]
+                for caller, part in zip(callers, parts, strict=True):
+                    caller.socket.sendall(b"".join(part))
+            truth[pattern] = count
+        for caller in callers:
+            caller.call("CLIENT", "REPLY", "ON")
+    for pattern, count in truth.items():
+        keys = [pattern.replace("*", f"{number:07d}") for number in range(_SIZES)]
+        sizes: Any = [cluster.primary_of(key).call("MEMORY", "USAGE", key) for key in keys]
+        truth[pattern] = count * sum(sizes) // _SIZES
+    return truth
+
+
+def measure(key_count: int) -> dict[str, float]:
+    with LocalCluster(3, 0, mode="processes", relayed=False, presets=False) as cluster:
+        truth = _fill(cluster, key_count)
+        seed = cluster.primary_of("bystander")
+        view = DataView([Address(seed.host, seed.port)], Access(timeout_s=PATIENCE_S))
+        with closing(view):
+            with BrowsePort(view) as port, Browser() as browser:
+                browser.call("Page.addScriptToEvaluateOnNewDocument", source=_FIRST_PICTURE)
+                browser.open(port.page)
+                first = browser.wait("window.first")
+
+            # Without the browser, which would take the processors from the node and the bystander.
+            def look() -> None:
+                view.sample.restart()
+                while view.sample.overview(1)["is_growing"]:
+                    view.activity.now()
+                search(view.nodes, "nothing:*", None)
+
+            alone, _ = waits_during(seed.port, lambda: time.sleep(2))
+            began_s = time.monotonic()
+            meanwhile, longest = waits_during(seed.port, look)
+            whole_s = time.monotonic() - began_s
+    shares = {each["pattern"]: each["share"] for each in first["patterns"]}
+    largest = sorted(truth, key=truth.__getitem__)[-5:]
+    errors = [abs(shares.get(name, 0) - truth[name] / sum(truth.values())) for name in largest]
+    return {
+        "keys": first["keys"],
+        "first picture, s": first["ms"] / 1000,
+        "keys in its sample": first["sampled_keys"],
+        "patterns in it": len(shares),
+        "largest error, points": 100 * max(errors),
+        "whole sample and a search, s": whole_s,
+        "p99 alone, ms": alone,
+        "p99 meanwhile, ms": meanwhile,
+        "longest meanwhile, ms": longest,
+    }
+
+
+def main() -> int:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--quick", action="store_true", help="500,000 keys instead of 5 million")
+    parser.add_argument("--json", action="store_true")
+    options = parser.parse_args()
+    require_program("chromium", "chromium")
+    figures = measure(500_000 if options.quick else 5_000_000)
+    if options.json:
+        print(json.dumps(figures))
+    else:
+        for name, figure in figures.items():
+            goal = f"  (at most {_GOALS[name]})" if name in _GOALS else ""
+            print(f"{name:<30}{round(figure, 2):>12,}{goal}")
+    return int(any(figures[name] > most for name, most in _GOALS.items()))
+
+
+if __name__ == "__main__":
+    sys.exit(main())
