@@ -153,8 +153,9 @@ def test_the_console_completes_and_respects_the_lock(page: Browser, client: Call
 def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     server = None if request.param == "clustrio" else request.param
     with LocalCluster(
-        mode="processes", server=server, reports=True, direct_clients=True
+        mode="processes", server=server, reports=True, direct_clients=True, node_timeout_ms=2000
     ) as cluster:
+        cluster.wait_for_ok()
         with cluster.client() as client, client.pipeline() as pipeline:
             for number in range(150):
                 pipeline.hset(f"user:{number}:cart", "items", "x" * 500)

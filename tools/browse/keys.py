@@ -13,7 +13,7 @@ from .names import glob_of, shown
 from .nodes import Node, Nodes, from_each, list_of, maybe_number
 
 #: How many keys are measured at once, and how many one SCAN looks at.
-BATCH_KEYS: Final = 50
+BATCH_KEYS: Final = 25
 SCAN_KEYS: Final = 100
 #: How many keys a sample or a search looks at, until the user asks for more.
 BUDGET_KEYS: Final = 10_000

@@ -34,6 +34,7 @@ from .names import matching, parts_of, patterns_of, shown
 from .nodes import Node, Nodes, from_each, word_of
 
 _SAMPLE_MAX: Final = 10 * BUDGET_KEYS
+_DRAWN_AT_ONCE: Final = 2 * BATCH_KEYS
 _PATTERNS_MAX: Final = 30
 #: A key with this share of its node's memory stands only for itself.
 _OUTLIER_SHARE: Final = 0.01
@@ -78,10 +79,10 @@ class _Part:
     def grow(self, node: Node, share: float) -> None:
         """Look at one more batch."""
         if self.may_draw and share < 1:
-            replies = node.batch([("RANDOMKEY",)] * BATCH_KEYS)
+            replies = node.batch([("RANDOMKEY",)] * _DRAWN_AT_ONCE)
             keys = [key for key in replies if isinstance(key, bytes)]
             self.may_draw = bool(keys)
-            self.drawn += BATCH_KEYS
+            self.drawn += _DRAWN_AT_ONCE
             is_last = False
         else:
             self.cursor, keys = scan_step(node, self.cursor)

@@ -30,6 +30,9 @@ _REPLY_BYTES_MAX: Final = 4_000_000
 #: After a batch, a node rests this many times as long as the batch took, but not for ever.
 _REST_FACTOR: Final = 20
 _REST_MAX_S: Final = 1.0
+#: The first batches have shorter rests, because the first picture needs some thousand keys.
+_FIRST_BATCHES: Final = 60
+_FIRST_REST_FACTOR: Final = 1
 _LEFT_ALONE_S: Final = 2.0
 _TOPOLOGY_FRESH_S: Final = 2.0
 _REDIRECTS_MAX: Final = 4
@@ -80,6 +83,7 @@ class Node(Connection):
         #: Held by whoever needs the connection for more than one pipeline.
         self.lock = threading.RLock()
         self._budget = threading.Lock()
+        self._batch_count = 0
         self._retry_at_s = self._rested_at_s = self._round_trip_s = 0.0
 
     def replies(self, commands: Sequence[Command]) -> list[Reply]:
@@ -106,7 +110,9 @@ class Node(Connection):
                 found = self.replies(commands)
             ended_s = time.monotonic()
             worked_s = ended_s - began_s - self._round_trip_s
-            self._rested_at_s = ended_s + min(_REST_FACTOR * worked_s, _REST_MAX_S)
+            self._batch_count += 1
+            factor = _REST_FACTOR if self._batch_count > _FIRST_BATCHES else _FIRST_REST_FACTOR
+            self._rested_at_s = ended_s + min(factor * worked_s, _REST_MAX_S)
             return found
 
     def _connect(self) -> Wire:

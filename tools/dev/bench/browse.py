@@ -95,7 +95,7 @@ def measure(key_count: int) -> dict[str, float]:
                     view.activity.now()
                 search(view.nodes, "nothing:*", None)
 
-            alone, _ = waits_during(seed.port, lambda: time.sleep(2))
+            alone, _ = waits_during(seed.port, lambda: time.sleep(1))
             began_s = time.monotonic()
             meanwhile, longest = waits_during(seed.port, look)
             whole_s = time.monotonic() - began_s
