@@ -67,6 +67,7 @@ def test_a_single_server_is_shown_followed_and_keeps_its_data(shell: Shell) -> N
     data = shell.folder / "data"
     up = shell.run("up", "--single", "--detach", "--port", str(port), "--dir", str(data))
     assert f"ready at redis://127.0.0.1:{port}" in up.stdout, up.stderr
+    assert "/data/#" in up.stdout
     assert shell.run("cli", "MSET", "a", "1", "b", "2").returncode == 0
     assert "single   ok" in shell.run("status").stdout
     assert "needs a cluster" in shell.run("kill", "1").stderr

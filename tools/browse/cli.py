@@ -114,7 +114,8 @@ def view_of(options: argparse.Namespace) -> DataView:
 
 def run(options: argparse.Namespace, screen: Screen) -> Report:
     with contextlib.closing(view_of(options)) as view:
-        view.nodes.refresh()
+        if not options.attached:
+            view.nodes.refresh()
         found: Mapping[str, Json]
         if options.show is not None:
             found = read_key(view.nodes, bytes_of(options.show), view.sample.usage)

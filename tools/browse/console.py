@@ -31,7 +31,7 @@ def _names(text: str) -> frozenset[str]:
 _NEVER: Final = _names(
     "keys flushall flushdb swapdb monitor debug shutdown wait waitaof migrate subscribe psubscribe "
     "ssubscribe unsubscribe punsubscribe sunsubscribe multi exec discard watch unwatch select auth "
-    "hello reset quit readonly readwrite asking client"
+    "hello reset quit readonly readwrite asking client lcs"
 )
 #: They change nothing, although they are not flagged as read-only.
 _HARMLESS: Final = _names(

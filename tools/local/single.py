@@ -209,13 +209,19 @@ class Server:
         """
         if self._page is None:
             import subprocess
+            import tempfile
 
+            environment = {**os.environ, "REDIS_URL": self.url}
+            environment.pop("REDISCLI_AUTH", None)
+            # Whoever reads our own errors from a pipe must not have to wait for that process, too.
+            errors = self._stack.enter_context(tempfile.TemporaryFile("w+"))  # noqa: SIM115
             process = self._stack.enter_context(
                 subprocess.Popen(
                     [sys.executable, "-m", "clustrio.tools", "browse", "--attached"],
-                    env={**os.environ, "REDIS_URL": self.url},
+                    env=environment,
                     stdin=subprocess.PIPE,
                     stdout=subprocess.PIPE,
+                    stderr=errors,
                     text=True,
                 )
             )
@@ -223,7 +229,8 @@ class Server:
             assert process.stdout is not None
             self._page = process.stdout.readline().strip() or None
             if self._page is None:
-                raise LocalClusterError("the page did not start; it has printed why")
+                errors.seek(0)
+                raise LocalClusterError(f"the page did not start: {errors.read().strip()}")
         return self._page
 
     def log(self) -> str:
