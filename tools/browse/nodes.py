@@ -7,7 +7,7 @@ else; looking at a key does not count as using it.
 
 import threading
 import time
-from collections import Counter
+from collections import Counter, deque
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Final, TypeVar
@@ -84,6 +84,7 @@ class Node(Connection):
         self.lock = threading.RLock()
         self._budget = threading.Lock()
         self._batch_count = 0
+        self._worked_s = deque[float](maxlen=5)
         self._retry_at_s = self._rested_at_s = self._round_trip_s = 0.0
 
     def replies(self, commands: Sequence[Command]) -> list[Reply]:
@@ -109,7 +110,9 @@ class Node(Connection):
                 began_s = time.monotonic()
                 found = self.replies(commands)
             ended_s = time.monotonic()
-            worked_s = ended_s - began_s - self._round_trip_s
+            self._worked_s.append(ended_s - began_s - self._round_trip_s)
+            # A single slow batch says more about this machine than about the node.
+            worked_s = sorted(self._worked_s)[len(self._worked_s) // 2]
             self._batch_count += 1
             factor = _REST_FACTOR if self._batch_count > _FIRST_BATCHES else _FIRST_REST_FACTOR
             self._rested_at_s = ended_s + min(factor * worked_s, _REST_MAX_S)
