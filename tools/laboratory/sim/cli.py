@@ -21,6 +21,7 @@ from .durable.cli import main as durable
 from .large import large_options
 from .many import Job, add_options, run_many, seed_of
 from .picture import Sampler, as_html, picture
+from .planner.cli import main as planner
 from .run import ClusterOutcome, Run
 from .swarm import FAULTS, RunOptions, draw
 from .trace import line_of
@@ -48,6 +49,7 @@ def make_parser() -> argparse.ArgumentParser:
     add("--picture", type=Path, metavar="FILE", help="draws the run: .svg or .html")
     add("--crashes", action="store_true", help="short runs that are dense in refused connections")
     add("--durable", action="store_true", help="simulates durable shards, which has other options")
+    add("--planner", action="store_true", help="simulates cluster-join, which has other options")
     return parser
 
 
@@ -83,6 +85,8 @@ def main(arguments: Sequence[str]) -> int:
     """The subcommand."""
     if "--durable" in arguments:
         return durable([word for word in arguments if word != "--durable"])
+    if "--planner" in arguments:
+        return planner([word for word in arguments if word != "--planner"])
     parser = make_parser()
     try:
         options = parser.parse_args(arguments)

@@ -1,0 +1,381 @@
+"""The planner of one node: tells its status, computes the next step, and takes it if it is its own.
+
+Messages are only stored when they arrive. Everything else happens in `tick`, in this order: look
+at the node and the bus, send the status, plan, search, consent, act.
+"""
+
+from collections.abc import Callable
+from typing import Final
+from zlib import crc32
+
+from ...slots.address import Address
+from ...slots.plan_shape import View, next_step
+from ...slots.shape import Facts, Member, Plan, Presence, Refusal, Shape, State, Step, Verb
+from ..inputs import LinkId
+from ..messages import NodeId
+from .consent import Promise, Round, has_consent
+from .host import Host, Local, Peer, Settings
+from .messages import (
+    Consent,
+    Declaration,
+    Identity,
+    Message,
+    Probe,
+    Proposal,
+    SilentNode,
+    SilentNodes,
+    Status,
+    WhoIsSilent,
+)
+from .search import EAGER_MS, IDLE_MS, Search
+
+#: How long the cluster is left to a client that has changed it.
+MANUAL_MS: Final = 600_000
+#: A step that is still due after so many attempts is passed over for a while.
+ATTEMPTS_MAX: Final = 3
+PASS_OVER_MS: Final = 60_000
+_RETRY_MS: Final = 1_000
+#: New links replace each other at first; that is no reason to wait for calm.
+_GLITCH_MS: Final = 1_000
+_SEARCH_MS: Final = 200
+_UNKNOWN: Final = Facts()
+
+
+def declaration_at_start(saved: Declaration | None, settings: Settings) -> Declaration | None:
+    """The shape in the settings is only that of a new cluster."""
+    return saved
+
+
+def needs_no_consent(step: Step, facts: Facts, waited_ms: int, timeout_ms: int) -> bool:
+    """An empty node that joins a shard destroys nothing.
+
+    So a rolling upgrade goes on even if two versions plan differently.
+    """
+    is_harmless = step.verb is Verb.FOLLOW and len(step.party_ids) == 1 and not facts.has_keys
+    return is_harmless and waited_ms >= 2 * timeout_ms
+
+
+class Planner:
+    """It reads no clock, does no I/O and draws no random numbers."""
+
+    def __init__(
+        self,
+        host: Host,
+        settings: Settings,
+        saved: Declaration | None,
+        now: int,
+        decide: Callable[[View], Plan] = next_step,
+    ) -> None:
+        self._host = host
+        self._settings = settings
+        self._decide = decide
+        self.declaration = declaration_at_start(saved, settings)
+        self.plan = Plan(State.WAITING, "the node is starting")
+        self._promise = Promise()
+        self.search = Search(host, self._promise, settings)
+        self._searched_at = self._compared_at = now - IDLE_MS
+        # What is known of the others.
+        self._peer_list: tuple[Peer, ...] = ()
+        self._peers: dict[NodeId, Peer] = {}
+        self._statuses: dict[NodeId, tuple[LinkId | None, Status]] = {}
+        self._silent_since: dict[NodeId, int] = {}
+        self._members: dict[NodeId, Member] = {}
+        #: The members that have changed since the last plan.
+        self._changed_ids: set[NodeId] = set()
+        self._view: View | None = None
+        self._missing_since: int | None = None
+        self._calm_at = now if saved is None else now + 2 * settings.node_timeout_ms
+        # What the others know of this node.
+        self._status: Status | None = None
+        self._new_links: list[LinkId] = []
+        self._manual: tuple[int, Declaration | None] = (now, None)
+        self._refusal: tuple[int, Refusal | None] = (now, None)
+        # Steps.
+        self._proposals: dict[NodeId, tuple[int, Proposal]] = {}
+        self._round: Round | None = None
+        self._step_since = now
+        #: The last step that this node took, how often in a row, and when last.
+        self._taken: tuple[Step | None, int, int] = (None, 0, now)
+
+    # ---- operators ----
+
+    def configure(self, settings: Settings) -> None:
+        self._settings = self.search.settings = settings
+
+    def declare(self, shape: Shape | None) -> bool:
+        """CLUSTER SHAPE; False if this node is in no cluster yet."""
+        old = self.declaration
+        if old is None:
+            return False
+        self._adopt(Declaration(old.version + 1, self._host.node_id, old.cluster_id, shape))
+        return True
+
+    def on_manual_change(self, now: int) -> None:
+        """A client has changed slots, roles or members at this node."""
+        self._manual = (now + MANUAL_MS, self.declaration)
+
+    def warnings(self) -> list[str]:
+        declaration = self.declaration
+        found = [] if declaration is None else self.search.strangers(declaration, self._peers)
+        return [*self.plan.warnings, *found]
+
+    # ---- messages ----
+
+    def on_probe(self, sender: NodeId, address: Address, probe: Probe, now: int) -> Identity | None:
+        """The answer; None as long as this node cannot tell whether it is blank."""
+        if self.declaration is None and not self._is_blank(self._host.local(), self._host.peers()):
+            return None
+        return self.search.on_probe(sender, address, probe, self.declaration, now)
+
+    def receive(self, sender: NodeId, link_id: LinkId, message: Message, now: int) -> None:
+        """Take in a message from a member, over the link that this node has opened to it."""
+        match message:
+            case Status():
+                self._statuses[sender] = (link_id, message)
+                self._changed_ids.add(sender)
+                ours = self.declaration
+                if ours is None or message.declaration.is_newer_than(ours):
+                    self._adopt(message.declaration)
+            case Proposal(step=None):
+                self._proposals.pop(sender, None)
+                self._promise.release(sender)
+            case Proposal():
+                self._proposals[sender] = (now, message)
+            case Consent(sent_at) if self._round is not None and self._round.sent_at == sent_at:
+                self._round.consenting_ids.add(sender)
+            case WhoIsSilent(checksum):
+                silent = self._silent_nodes()
+                if silent and _checksum(silent) != checksum:
+                    self._send(sender, SilentNodes(silent))
+            case SilentNodes(nodes):
+                for node in nodes:
+                    self._host.learn(node)
+            case _:
+                pass  # Probes have their own connections, and a late consent is void.
+
+    def _adopt(self, declaration: Declaration) -> None:
+        self._host.save(declaration)
+        self.declaration = declaration
+        self._refusal = (0, None)
+        self.plan = Plan(State.WAITING, "the shape has just been set")
+        self._view = None
+
+    def _send(self, node_id: NodeId, message: Message) -> None:
+        peer = self._peers.get(node_id)
+        if peer is not None and peer.inbound_id is not None:
+            self._host.send([peer.inbound_id], message)
+
+    def _broadcast(self, message: Message) -> None:
+        peers = self._peer_list
+        self._host.send([peer.inbound_id for peer in peers if peer.inbound_id is not None], message)
+
+    # ---- the timer ----
+
+    def tick(self, now: int) -> None:
+        """Call this about every 100 ms."""
+        local = self._host.local()
+        self._look_at_peers(now)
+        if self.declaration is None:
+            self._begin(local, now)
+        declaration = self.declaration
+        if declaration is None:
+            return
+        self._tell_status(local, declaration, now)
+        self._make_plan(declaration, now)
+        if now - self._searched_at >= _SEARCH_MS:
+            self._search(declaration, now)
+        self._consent(now)
+        if self._act(local, now):
+            # The others are to hear of the step's effect before they consent to the next one.
+            self._look_at_peers(now)
+            self._tell_status(self._host.local(), declaration, now)
+            self._end_round()
+
+    def _is_blank(self, local: Local, peers: tuple[Peer, ...]) -> bool:
+        return not (local.is_loading or local.facts.has_keys or len(peers) > 1 or peers[0].slots)
+
+    def _begin(self, local: Local, now: int) -> None:
+        node_id = self._host.node_id
+        if self._is_blank(local, self._peer_list):
+            found = self.search.look_for_cluster(now)
+            if isinstance(found, Plan):
+                self.plan = found
+            else:
+                self.declaration = found
+                self._look_at_peers(now)
+        elif not local.is_loading:
+            # A cluster that was formed by hand keeps its form until it is given a shape.
+            self._adopt(Declaration(0, node_id, node_id, None))
+
+    def _look_at_peers(self, now: int) -> None:
+        peers = self._host.peers()
+        if peers == self._peer_list:
+            return
+        before, self._peers = self._peers, {peer.node_id: peer for peer in peers}
+        self._peer_list = peers
+        for peer in peers:
+            old = before.pop(peer.node_id, None)
+            if peer == old:
+                continue
+            self._changed_ids.add(peer.node_id)
+            if peer.inbound_id is not None and (old is None or old.inbound_id != peer.inbound_id):
+                self._new_links.append(peer.inbound_id)
+            if peer.is_silent:
+                self._silent_since.setdefault(peer.node_id, now)
+            else:
+                self._silent_since.pop(peer.node_id, None)
+        for node_id in before:
+            self._changed_ids.add(node_id)
+            self._statuses.pop(node_id, None)
+            self._silent_since.pop(node_id, None)
+
+    def _tell_status(self, local: Local, declaration: Declaration, now: int) -> None:
+        myself, facts = self._peers[self._host.node_id], local.facts
+        if now < self._manual[0] and self._manual[1] == declaration:
+            facts = facts._replace(is_manual=True)
+        if now < self._refusal[0]:
+            facts = facts._replace(refusal=self._refusal[1])
+        is_up = not (local.is_loading or local.is_stopping)
+        name, slot_count = self._settings.name, len(myself.slots)
+        status = Status(name, declaration, myself.primary_id, slot_count, is_up, facts)
+        if status != self._status:
+            self._status = status
+            self._statuses[myself.node_id] = (None, status)
+            self._changed_ids.add(myself.node_id)
+            self._broadcast(status)
+        elif self._new_links:
+            self._host.send(self._new_links, status)
+        self._new_links = []
+
+    # ---- planning ----
+
+    def _silence(self, since: int, now: int) -> Presence:
+        # The node had been silent for one timeout when that was noticed.
+        timeout_ms = self._settings.node_timeout_ms
+        if now - since + timeout_ms >= self._settings.replace_after_ms:
+            return Presence.OVERDUE
+        return Presence.LONG_SILENT if now - since >= 2 * timeout_ms else Presence.SILENT
+
+    def _member(self, peer: Peer, now: int) -> Member:
+        link_id, status = self._statuses.get(peer.node_id, (None, None))
+        name = peer.name if status is None else status.name
+        is_myself = peer.node_id == self._host.node_id
+        if peer.is_silent:
+            presence = self._silence(self._silent_since[peer.node_id], now)
+        elif peer.link_id is None and not is_myself:
+            presence = Presence.AWAY
+        elif status is None or link_id != peer.link_id:
+            presence = Presence.UNKNOWN
+        else:
+            facts, slots = status.facts, peer.slots
+            if (status.primary_id, status.slot_count) != (peer.primary_id, len(slots)):
+                facts = facts._replace(is_busy=True)
+            # Slots stay with their owner until the bus says who has them now.
+            primary_id = peer.primary_id if slots else status.primary_id
+            presence = Presence.UP if status.is_up else Presence.AWAY
+            return Member(peer.node_id, name, primary_id, slots, presence, facts, peer.offset)
+        # Not all nodes have its last status, and all are to come to the same result.
+        return Member(peer.node_id, name, peer.primary_id, peer.slots, presence, _UNKNOWN)
+
+    def _make_plan(self, declaration: Declaration, now: int) -> None:
+        members, has_changed = self._members, False
+        for node_id, since in self._silent_since.items():
+            if node_id in members and members[node_id].presence is not self._silence(since, now):
+                self._changed_ids.add(node_id)
+        for node_id in self._changed_ids:
+            old, peer = members.pop(node_id, None), self._peers.get(node_id)
+            if peer is not None:
+                members[node_id] = self._member(peer, now)
+            has_changed = has_changed or members.get(node_id) != old
+        self._changed_ids.clear()
+        if declaration.shape is None:
+            self.plan = Plan(State.OFF, "no shape is set, so the nodes only look for each other")
+            return
+        is_calm, view = self._is_calm(now), self._view
+        if has_changed or view is None or view.is_calm != is_calm:
+            ordered = tuple(map(members.__getitem__, sorted(members)))
+            unassigned, count = self._host.unassigned(), self._settings.slots_per_step
+            self._view = View(ordered, declaration.shape, unassigned, is_calm, count)
+            plan = self._decide(self._view)
+            if plan.step != self.plan.step:
+                self._step_since = now
+            self.plan = plan
+
+    def _is_calm(self, now: int) -> bool:
+        """A node that is only just joining has not been missing."""
+        missing_ids = self.plan.missing_ids
+        if not any(each in self._statuses or each in self._silent_since for each in missing_ids):
+            self._missing_since = None
+        elif self._missing_since is None:
+            self._missing_since = now
+        elif now - self._missing_since >= _GLITCH_MS:
+            self._calm_at = now + 2 * self._settings.node_timeout_ms
+        return now >= self._calm_at
+
+    def _search(self, declaration: Declaration, now: int) -> None:
+        self._searched_at = now
+        members = self._members
+        heard = [peer for peer in self._peer_list if members[peer.node_id].is_up]
+        is_amiss = len(heard) < len(members) or self.plan.state not in (State.DONE, State.OFF)
+        addresses = {peer.address for peer in heard if peer.link_id is not None}
+        pause_ms = EAGER_MS if is_amiss else IDLE_MS
+        self.search.look_for_members(declaration, self._peers, addresses, pause_ms, now)
+        others = [peer for peer in heard if peer.inbound_id is not None]
+        if others and now - self._compared_at >= pause_ms:
+            self._compared_at = now
+            # Each node asks another one each time.
+            peer = others[crc32(f"{self._host.node_id} {now}".encode()) % len(others)]
+            self._send(peer.node_id, WhoIsSilent(_checksum(self._silent_nodes())))
+
+    def _silent_nodes(self) -> tuple[SilentNode, ...]:
+        peers = map(self._peers.__getitem__, sorted(self._silent_since))
+        return tuple(SilentNode(p.node_id, p.name, p.primary_id, p.config_epoch, p.slots) for p in peers)
+
+    # ---- steps ----
+
+    def _consent(self, now: int) -> None:
+        timeout_ms, step = self._settings.timeout_ms, self.plan.step
+        if self._round is not None and self._round.step != step:
+            self._end_round()
+        for sender, (received_at, proposal) in list(self._proposals.items()):
+            if now - received_at > timeout_ms // 2:
+                del self._proposals[sender]
+            elif proposal.step == step and self._promise.give(sender, now, timeout_ms):
+                del self._proposals[sender]
+                self._send(sender, Consent(proposal.sent_at))
+
+    def _end_round(self) -> None:
+        if self._round is not None:
+            self._round = None
+            self._promise.release(self._host.node_id)
+            self._broadcast(Proposal(0, None))
+
+    def _act(self, local: Local, now: int) -> bool:
+        """Ask for consent if the next step is this node's; returns whether it has taken it."""
+        host, step, timeout_ms = self._host, self.plan.step, self._settings.timeout_ms
+        if step is None or step.actor_id != host.node_id:
+            return False
+        last, count, taken_at = self._taken
+        count = count if step == last and now - taken_at < PASS_OVER_MS else 0
+        if count and now - taken_at < _RETRY_MS:
+            return False
+        if count >= ATTEMPTS_MAX:
+            self._taken = (None, 0, now)
+            self._refusal = (now + PASS_OVER_MS, Refusal(step.verb, host.last_failure()))
+            return False
+        if self._round is None or now - self._round.sent_at > timeout_ms // 2:
+            self._end_round()
+            if self._promise.give(host.node_id, now, timeout_ms):
+                self._round = Round(step, now, {host.node_id})
+                self._broadcast(Proposal(now, step))
+        may_act = self._round is not None and has_consent(self._round, self.plan)
+        if not (may_act or needs_no_consent(step, local.facts, now - self._step_since, timeout_ms)):
+            return False
+        self._taken = (step, count + 1, now)
+        host.carry_out(step, self.plan.reason)
+        return True
+
+
+def _checksum(nodes: tuple[SilentNode, ...]) -> int:
+    facts = [(node.node_id, node.name, node.primary_id, len(node.slots)) for node in nodes]
+    return crc32(repr(facts).encode())

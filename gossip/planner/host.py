@@ -1,0 +1,103 @@
+"""What a planner needs of its node. The server and the simulator each provide it."""
+
+from collections.abc import Sequence
+from typing import Final, NamedTuple, Protocol
+
+from attrs import frozen
+
+from ...slots.address import Address
+from ...slots.plan_shape import SLOTS_PER_STEP
+from ...slots.shape import Facts, Shape, Step
+from ...slots.slotset import SlotSet
+from ..inputs import LinkId
+from ..messages import NodeId
+from .messages import Declaration, Message, Probe, SilentNode
+
+#: A round of consent takes a few ticks, however short the node timeout is.
+_TIMEOUT_MIN_MS: Final = 2_000
+
+
+@frozen
+class Settings:
+    """The directives that a planner uses."""
+
+    name: str
+    #: The shape of a new cluster.
+    shape: Shape
+    node_timeout_ms: int
+    replace_after_ms: int
+    slots_per_step: int = SLOTS_PER_STEP
+
+    @property
+    def timeout_ms(self) -> int:
+        """How long a consent binds. It can be used for half of that time."""
+        return max(self.node_timeout_ms, _TIMEOUT_MIN_MS)
+
+
+class Peer(NamedTuple):
+    """A member, or this node, as the bus knows it."""
+
+    node_id: NodeId
+    name: str
+    #: Its own id, if it is a primary.
+    primary_id: NodeId
+    slots: SlotSet
+    config_epoch: int
+    #: Whether it has not answered for the node timeout. Refused connections prove nothing.
+    is_silent: bool
+    #: Its replication offset, while its primary is silent; otherwise 0.
+    offset: int
+    #: With the port of its bus.
+    address: Address
+    #: The link that this node has opened, and on which it believes what it hears.
+    link_id: LinkId | None
+    #: The link that the peer has opened.
+    inbound_id: LinkId | None
+
+
+class Local(NamedTuple):
+    """The state of this node."""
+
+    is_loading: bool
+    is_stopping: bool
+    facts: Facts
+
+
+class Host(Protocol):
+    """The node. No method waits, and any message may be lost."""
+
+    @property
+    def node_id(self) -> NodeId: ...
+
+    def local(self) -> Local: ...
+
+    def peers(self) -> tuple[Peer, ...]:
+        """All members, including this node."""
+
+    def unassigned(self) -> SlotSet: ...
+
+    def look_up(self) -> None:
+        """Resolve the names of `cluster-join`, and then call `Search.on_addresses`."""
+
+    def probe(self, address: Address, probe: Probe) -> None:
+        """Send a probe over a new connection, and pass the answer to `Search.on_identity`."""
+
+    def meet(self, address: Address, node_id: NodeId) -> None:
+        """CLUSTER MEET, but only if that node is still at the address."""
+
+    def send(self, link_ids: Sequence[LinkId], message: Message) -> None: ...
+
+    def learn(self, node: SilentNode) -> None:
+        """Add what another member knows about a silent one to the view of the bus."""
+
+    def save(self, declaration: Declaration) -> None:
+        """Returns when it is on disk."""
+
+    def found(self, declaration: Declaration) -> None:
+        """Take all slots, and save them together with the declaration."""
+
+    def carry_out(self, step: Step, reason: str) -> None:
+        """Run the commands of a step, which have their own checks."""
+
+    def last_failure(self) -> str:
+        """Why the last step has had no effect, as far as that is known."""

@@ -1,0 +1,96 @@
+"""What the planners of two nodes tell each other."""
+
+from typing import NamedTuple, TypeAlias
+
+from ...slots.shape import Facts, Shape, Step
+from ...slots.slotset import SlotSet
+from ..messages import NodeId
+
+
+class Declaration(NamedTuple):
+    """Which cluster this is, and its shape. Among members, the newest one wins."""
+
+    version: int
+    author_id: NodeId
+    cluster_id: str
+    #: None turns the planning off.
+    shape: Shape | None
+
+    def is_newer_than(self, other: "Declaration") -> bool:
+        return (self.version, self.author_id) > (other.version, other.author_id)
+
+
+# ---- to any address, on a connection of its own --------------------------------------------------
+
+
+class Probe(NamedTuple):
+    """Who is there?"""
+
+    #: By the sender's clock; the answer repeats it.
+    sent_at: int
+    #: Whether the sender asks for consent to found a cluster.
+    would_found: bool = False
+
+
+class Identity(NamedTuple):
+    """The answer to a probe."""
+
+    sent_at: int
+    name: str
+    #: None on a node that has never been in a cluster, and has no keys.
+    declaration: Declaration | None
+    consents: bool = False
+
+
+# ---- between members -----------------------------------------------------------------------------
+
+
+class Status(NamedTuple):
+    """How a node is. It goes to all members when it changes, and over each new link."""
+
+    name: str
+    declaration: Declaration
+    #: These two reveal whether the receiver's view of the sender is up to date.
+    primary_id: NodeId
+    slot_count: int
+    #: False while it is loading or stopping.
+    is_up: bool
+    facts: Facts
+
+
+class Proposal(NamedTuple):
+    """Is this your next step, too? Without a step: I no longer need your consent."""
+
+    sent_at: int
+    step: Step | None
+
+
+class Consent(NamedTuple):
+    """Yes, and I consent to no other step for a node timeout, or until you release me."""
+
+    sent_at: int
+
+
+class SilentNode(NamedTuple):
+    """A member that does not answer. Only others can tell a new node its name and its slots."""
+
+    node_id: NodeId
+    name: str
+    primary_id: NodeId
+    config_epoch: int
+    slots: SlotSet
+
+
+class WhoIsSilent(NamedTuple):
+    """Asks for `SilentNodes`, unless their checksum is this one."""
+
+    checksum: int
+
+
+class SilentNodes(NamedTuple):
+    """All members that the sender finds silent."""
+
+    nodes: tuple[SilentNode, ...]
+
+
+Message: TypeAlias = Probe | Identity | Status | Proposal | Consent | WhoIsSilent | SilentNodes

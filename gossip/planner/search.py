@@ -1,0 +1,233 @@
+"""Finds the other nodes by name, and joins their cluster or founds one.
+
+* Names only add addresses to try. An empty, old or wrong answer removes no member.
+* An address is asked who is there before it is met, and only nodes of the same cluster are met. A
+  *blank* node has no cluster and no keys. It adopts the id of the cluster that it finds, and only
+  then meets its nodes, so it cannot connect two clusters.
+* The first name founds a cluster. It needs the consent of as many blank nodes as the shape takes,
+  and of every address that it knows. A majority would not do: four nodes that have lost their
+  disks would found a cluster beside the two that have the data.
+"""
+
+from collections.abc import Collection, Mapping
+from typing import Final, NamedTuple
+
+from ...slots.address import Address
+from ...slots.shape import Plan, State, natural_order
+from ..messages import NodeId
+from .consent import Promise, is_bound_to_other
+from .host import Host, Peer, Settings
+from .messages import Declaration, Identity, Probe
+
+#: How often names are looked up, and addresses probed, while anything is amiss, and otherwise.
+EAGER_MS: Final = 1_000
+IDLE_MS: Final = 10_000
+_PROBES_PER_TICK: Final = 16
+#: A limit, because any program can send probes.
+_CALLERS_MAX: Final = 2_048
+
+
+class Answer(NamedTuple):
+    """Who is at an address."""
+
+    node_id: NodeId
+    identity: Identity
+
+
+def is_ours(answer: Answer, declaration: Declaration, peers: Mapping[NodeId, Peer]) -> bool:
+    """Members of a cluster that was formed by hand agree on its id only once they are linked."""
+    theirs = answer.identity.declaration
+    if theirs is None:
+        return False
+    return theirs.cluster_id == declaration.cluster_id or answer.node_id in peers
+
+
+def unanswered(addresses: Collection[Address], answers: Mapping[Address, Answer]) -> list[Address]:
+    return [address for address in addresses if address not in answers]
+
+
+def needed_to_found(settings: Settings) -> int:
+    return settings.shape.size
+
+
+def _text(address: Address) -> str:
+    return f"{address.host} (bus port {address.port})"
+
+
+class Search:
+    """The addresses that one node knows, and who has answered there."""
+
+    def __init__(self, host: Host, promise: Promise, settings: Settings) -> None:
+        self._host = host
+        self._promise = promise
+        self.settings = settings
+        self._named: dict[Address, None] = {}
+        #: Why the names may have more addresses than these.
+        self._problem = "the names of cluster-join have not been looked up yet"
+        #: The addresses of nodes that have probed this one, and until when to try them.
+        self._callers: dict[Address, int] = {}
+        self._own: set[Address] = set()
+        self._answers: dict[Address, Answer] = {}
+        self._probed_at: dict[Address, int] = {}
+        self._looked_up_at: int | None = None
+        #: When this node asked for consent to found a cluster.
+        self._asked_at: int | None = None
+        self._consenting_ids: set[NodeId] = set()
+        self._met_at: dict[Address, int] = {}
+
+    # ---- inputs ----
+
+    def on_addresses(self, addresses: Collection[Address], problem: str) -> None:
+        """The names have been looked up; `problem` says why some of them have no address."""
+        self._named, self._problem = dict.fromkeys(addresses), problem
+
+    def on_probe(
+        self, sender: NodeId, address: Address, probe: Probe, ours: Declaration | None, now: int
+    ) -> Identity:
+        """Answer a probe. Its sender is not authenticated, so it only gets probed in turn."""
+        timeout_ms = self.settings.timeout_ms
+        is_other = sender != self._host.node_id
+        if is_other and (address in self._callers or len(self._callers) < _CALLERS_MAX):
+            self._callers[address] = now + 2 * timeout_ms
+        consents = probe.would_found and ours is None and not self._clusters(self._answers)
+        consents = consents and self._promise.give(sender, now, timeout_ms)
+        return Identity(probe.sent_at, self.settings.name, ours, consents)
+
+    def on_identity(self, sender: NodeId, address: Address, identity: Identity, now: int) -> None:
+        """A probe has been answered."""
+        if sender == self._host.node_id:
+            self._own.add(address)
+        elif 0 <= now - identity.sent_at <= self.settings.timeout_ms // 2:
+            if identity.consents and identity.sent_at == self._asked_at:
+                self._consenting_ids.add(sender)
+            known = self._answers.get(address)
+            if known is None or known.identity.sent_at <= identity.sent_at:
+                self._answers[address] = Answer(sender, identity)
+
+    # ---- a node of a cluster ----
+
+    def look_for_members(
+        self,
+        declaration: Declaration,
+        peers: Mapping[NodeId, Peer],
+        heard: Collection[Address],
+        pause_ms: int,
+        now: int,
+    ) -> None:
+        """Meet the nodes of this cluster, except at the addresses from which it has a status."""
+        # A member that answers, but sends no status, may have forgotten this node.
+        linked = [peer.address for peer in peers.values() if peer.link_id is not None]
+        wanted = [each for each in self._addresses(now, linked) if each not in heard]
+        self._probe(wanted, pause_ms, now)
+        for address, answer in self._answers.items():
+            peer = peers.get(answer.node_id)
+            is_new = self._met_at.get(address) != answer.identity.sent_at
+            if is_new and is_ours(answer, declaration, peers):
+                self._met_at[address] = answer.identity.sent_at
+                if peer is None or (peer.link_id is None and peer.address != address):
+                    self._host.meet(address, answer.node_id)
+
+    def strangers(self, declaration: Declaration, peers: Mapping[NodeId, Peer]) -> list[str]:
+        """A warning for each address at which a node of another cluster answers."""
+        return [
+            f"{answer.identity.name} at {_text(address)} belongs to another cluster"
+            for address, answer in self._answers.items()
+            if answer.identity.declaration is not None and not is_ours(answer, declaration, peers)
+        ]
+
+    # ---- a blank node ----
+
+    def look_for_cluster(self, now: int) -> Declaration | Plan:
+        """The cluster that this node has joined or founded, or why there is none yet."""
+        addresses = self._addresses(now, ())
+        self._probe(addresses, EAGER_MS, now)
+        named = [address for address in self._named if address not in self._own]
+        silent = unanswered(named, self._answers)
+        found = self._clusters(named)
+        if not found and not silent and not self._problem:
+            found = self._clusters(addresses)
+        if len({declaration.cluster_id for declaration in found.values()}) > 1:
+            return Plan(State.BLOCKED, "the names of cluster-join lead to more than one cluster")
+        for address, declaration in found.items():
+            answer = self._answers[address]
+            is_fresh = now - answer.identity.sent_at <= self.settings.timeout_ms // 2
+            # The node that has our consent may be founding another cluster at this moment.
+            if is_fresh and not is_bound_to_other(self._promise, answer.node_id, now):
+                self._host.save(declaration)
+                return declaration
+        if found:
+            return Plan(State.WAITING, "this node is about to join a cluster")
+        return self._maybe_obstacle(addresses, named) or self._found(addresses, now)
+
+    def _clusters(self, addresses: Collection[Address]) -> dict[Address, Declaration]:
+        answers = ((each, self._answers[each]) for each in addresses if each in self._answers)
+        declared = ((address, answer.identity.declaration) for address, answer in answers)
+        return {address: found for address, found in declared if found is not None}
+
+    def _maybe_obstacle(self, addresses: list[Address], named: list[Address]) -> Plan | None:
+        """Why this node is not to found a cluster."""
+        own_name, answers = self.settings.name, self._answers
+        if self._problem:
+            return Plan(State.WAITING, self._problem)
+        if silent := unanswered(addresses, answers):
+            text = f"no answer from {_text(silent[0])}"
+            return Plan(State.WAITING, f"{text}; a new cluster needs one from every address")
+        names = [own_name, *{each.node_id: each.identity.name for each in answers.values()}.values()]
+        if len(set(names)) < len(names):
+            twice = next(name for name in names if names.count(name) > 1)
+            text = f"two nodes have the name {twice}"
+            return Plan(State.BLOCKED, f"{text}; set cluster-announce-human-nodename")
+        first = [answers[address].identity.name for address in named if address in answers]
+        first += [own_name] if len(named) < len(self._named) else []
+        founder = min(first, key=natural_order, default=own_name)
+        size = needed_to_found(self.settings)
+        if len(names) < size:
+            text = f"a new cluster takes {size} nodes, but this one has found {len(names)}"
+            return Plan(State.NEEDS_NODES, text)
+        if founder != own_name:
+            return Plan(State.WAITING, f"{founder} is to found the cluster")
+        return None
+
+    def _found(self, addresses: list[Address], now: int) -> Declaration | Plan:
+        host, settings = self._host, self.settings
+        if self._asked_at is None or now - self._asked_at > settings.timeout_ms // 2:
+            if not self._promise.give(host.node_id, now, settings.timeout_ms):
+                return Plan(State.WAITING, "another node is about to found the cluster")
+            self._asked_at, self._consenting_ids = now, set()
+            for address in addresses:
+                self._probed_at[address] = now
+                host.probe(address, Probe(now, would_found=True))
+        if any(answer.node_id not in self._consenting_ids for answer in self._answers.values()):
+            return Plan(State.WORKING, f"{settings.name} founds the cluster if all nodes consent")
+        # Node ids are random, and a node that is reset keeps its id, but not its time.
+        declaration = Declaration(1, host.node_id, f"{host.node_id[:24]}{now:x}", settings.shape)
+        host.found(declaration)
+        return declaration
+
+    # ---- both ----
+
+    def _addresses(self, now: int, others: Collection[Address]) -> list[Address]:
+        self._callers = {each: until for each, until in self._callers.items() if until > now}
+        found = {**self._named, **self._callers, **dict.fromkeys(others)}
+        return [address for address in found if address not in self._own]
+
+    def _probe(self, addresses: list[Address], pause_ms: int, now: int) -> None:
+        """Probe those that are due, and forget all about other addresses."""
+        if self._looked_up_at is None or now - self._looked_up_at >= pause_ms:
+            self._looked_up_at = now
+            self._host.look_up()
+        probed = self._probed_at
+        self._probed_at = probed = {each: probed[each] for each in addresses if each in probed}
+        # An answer counts until a later probe has had its time.
+        oldest_ms = pause_ms + self.settings.timeout_ms
+        self._answers = {
+            address: answer
+            for address, answer in self._answers.items()
+            if address in probed and probed[address] - answer.identity.sent_at <= oldest_ms
+        }
+        self._met_at = {each: at for each, at in self._met_at.items() if each in probed}
+        due = [each for each in addresses if each not in probed or now - probed[each] >= pause_ms]
+        due.sort(key=lambda address: probed.get(address, -1))
+        for address in due[:_PROBES_PER_TICK]:
+            probed[address] = now
+            self._host.probe(address, Probe(now))

@@ -1,0 +1,476 @@
+"""Plans the next step that brings a cluster nearer to its declared shape.
+
+Each node runs `next_step` on what it knows, and only the node that the step names carries it out.
+No plan is kept: after any crash, the next step follows from what is there. The first of these that
+applies is taken:
+
+1. A shard whose primary is gone gets a new one, if no election will do that.
+2. Nodes that are gone are forgotten.
+3. A free node joins a shard that lacks a copy.
+
+The rest waits until all nodes are up and whole, nothing moves, and no person is at work:
+
+4. Spares and surplus shards are emptied, and surplus replicas begin new shards.
+5. Replicas change shards, so that copies are in different zones, or on different machines.
+6. The slots are evened out.
+7. Primaries and replicas change roles, so that no zone has half of the votes.
+"""
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import combinations, islice
+from typing import Final, NamedTuple, TypeAlias
+
+from .layout import Layout, Shard
+from .plan_drain import plan_drain
+from .plan_moves import Move, Primary
+from .plan_rebalance import plan_rebalance
+from .shape import Member, Plan, Presence, Shape, State, Step, Verb
+from .slotset import SlotSet
+
+#: So that a change of mind takes effect soon. Slots without keys move all at once.
+SLOTS_PER_STEP: Final = 256
+_NAMES_SHOWN: Final = 3
+
+
+class View(NamedTuple):
+    """All that the next step depends on."""
+
+    members: tuple[Member, ...]
+    shape: Shape
+    unassigned: SlotSet = SlotSet()
+    #: Whether no node has been missing for two node timeouts.
+    is_calm: bool = True
+    slots_per_step: int = SLOTS_PER_STEP
+
+
+#: Steps and reasons to wait, the most urgent first.
+_Options: TypeAlias = Iterator[Plan]
+
+
+def next_step(view: View) -> Plan:
+    """The most urgent step that can be taken; if there is none, the first reason to wait."""
+    layout = Layout(view.members, view.shape)
+    chosen = None
+    for option in _options(layout, view):
+        step = option.step
+        refusal = None if step is None else layout.by_id[step.actor_id].facts.refusal
+        if step is not None and (refusal is None or refusal.verb is not step.verb):
+            chosen = option
+            break
+        if refusal is not None:
+            chosen = chosen or Plan(State.BLOCKED, f"{option.reason}, but {refusal.reason}")
+        chosen = chosen or option
+    if chosen is None:
+        chosen = Plan(State.DONE, "the cluster has its shape", warnings=_warnings(layout))
+    spare_ids = frozenset(node.node_id for node in layout.present if layout.is_idle_spare(node))
+    needed = [node for node in layout.present if node.node_id not in spare_ids]
+    # Idle spares do not count, because any number of them may be removed at once.
+    voters = needed + [shard.primary for shard in _orphaned(layout)]
+    return chosen._replace(
+        voter_ids=frozenset(node.node_id for node in needed),
+        quorum=len({node.label for node in voters}) // 2 + 1,
+        spare_ids=spare_ids,
+        missing_ids=frozenset(node.node_id for node in needed if not node.is_up),
+    )
+
+
+def _options(layout: Layout, view: View) -> _Options:
+    if (doubt := _maybe_doubt(layout)) is not None:
+        yield doubt
+        return
+    orphaned = _orphaned(layout)
+    successions = [_succession(layout, shard) for shard in orphaned]
+    yield from successions
+    if view.unassigned:
+        text = f"{len(view.unassigned)} slots have no known owner"
+        yield Plan(State.BLOCKED, f"{text}; if that lasts, run 'clustrio cluster fix'")
+        return
+    yield from _forget(layout)
+    # A shard without members has the first claim to free nodes.
+    pairs = zip(orphaned, successions, strict=True)
+    if all(shard.members or plan.state is State.BLOCKED for shard, plan in pairs):
+        yield from _fill(layout)
+    if orphaned:
+        return
+    if (unrest := maybe_unrest(layout, view)) is not None:
+        yield unrest
+        return
+    yield from _shrink(layout, view)
+    if (lack := maybe_lack(layout)) is not None:
+        yield lack
+        return
+    yield from _swap(layout)
+    yield from _even_out(layout, view)
+    yield from spread_primaries(layout)
+
+
+def _do(
+    verb: Verb, actor: Member, reason: str, *others: Member, parties: Iterable[Member] = ()
+) -> Plan:
+    ids, party_ids = (tuple(node.node_id for node in nodes) for nodes in (others, parties))
+    step = Step(verb, actor.node_id, ids, party_ids=party_ids)
+    return Plan(State.WORKING, f"{actor.label} {reason}", step)
+
+
+def _listed(nodes: Sequence[Member]) -> str:
+    text = ", ".join(node.label for node in nodes[:_NAMES_SHOWN])
+    return text + (f" and {len(nodes) - _NAMES_SHOWN} more" if len(nodes) > _NAMES_SHOWN else "")
+
+
+def _maybe_doubt(layout: Layout) -> Plan | None:
+    """Why it is not even clear which nodes there are."""
+    unknown = [
+        node
+        for node in layout.present
+        if node.presence is Presence.UNKNOWN or (node.presence is Presence.AWAY and not node.name)
+    ]
+    if unknown:
+        return Plan(State.WAITING, f"no status from {_listed(unknown)}; all need cluster-join")
+    counts = Counter(node.name for node in layout.present)
+    twins = [node for node in layout.present if node.is_up and counts[node.name] > 1]
+    if twins:
+        return Plan(State.WAITING, f"two nodes have the name {twins[0].name}")
+    return None
+
+
+# ---- repairs -------------------------------------------------------------------------------------
+
+
+def _orphaned(layout: Layout) -> list[Shard]:
+    """The shards with slots whose primary is gone."""
+    shards = [shard for shard in layout.shards.values() if shard.primary.slots]
+    return [shard for shard in shards if shard.primary.node_id in layout.gone_ids]
+
+
+def has_proof(layout: Layout, node: Member) -> bool:
+    return node.node_id in layout.replaced_ids
+
+
+def elects_by_itself(layout: Layout) -> bool:
+    return layout.is_durable
+
+
+def _succession(layout: Layout, shard: Shard) -> Plan:
+    """How a shard gets a new primary."""
+    lost = shard.primary
+    if elects_by_itself(layout):
+        return Plan(
+            State.BLOCKED,
+            f"{lost.label} is gone, and its durable shard has elected no successor; without a "
+            "majority, only a person may accept the loss of writes (CLUSTER FAILOVER TAKEOVER)",
+        )
+    heirs = [node for node in shard.members if node.is_whole]
+    if not heirs:
+        # A replica that has restarted is not known to be whole, but it is the best there is.
+        if absent := [node for node in shard.members if not node.is_up]:
+            return Plan(State.WAITING, f"{_listed(absent)} may have the data of {lost.label}")
+        heirs = [node for node in shard.members if node.facts.has_keys]
+    if not heirs:
+        return _give_up(layout, shard)
+    heir = max(heirs, key=lambda node: node.offset)
+    if heir.is_whole and layout.has_majority and lost.presence is Presence.SILENT:
+        return Plan(State.WAITING, f"the replicas of {lost.label} are holding an election")
+    if not has_proof(layout, lost):
+        text = f"{lost.label} is silent, and {heir.label} has not been elected"
+        return Plan(State.BLOCKED, f"{text}; start it again, or use CLUSTER FAILOVER TAKEOVER")
+    return _do(Verb.TAKE_OVER, heir, f"takes over from {lost.label}, which is gone", lost)
+
+
+def may_return_with_data(layout: Layout, lost: Member) -> bool:
+    return not has_proof(layout, lost) and any(node.facts.has_aof for node in layout.present)
+
+
+def possible_holders(layout: Layout) -> list[Member]:
+    """The nodes that cannot tell what they have.
+
+    A is a primary, and crashes. B is elected, and loses its disk. Now A seems to belong to no
+    shard, but it has the only copy.
+    """
+    return [node for node in layout.present if not node.is_up or node.facts.is_busy]
+
+
+def _give_up(layout: Layout, shard: Shard) -> Plan:
+    """No node that is known to belong to the shard has any of its data."""
+    lost = shard.primary
+    if may_return_with_data(layout, lost):
+        return Plan(
+            State.BLOCKED,
+            f"only the AOF of {lost.label} has the data of its shard; start that node again, "
+            "or an empty one with its name",
+        )
+    if holders := possible_holders(layout):
+        return Plan(State.WAITING, f"{_listed(holders)} may have the data of {lost.label}")
+    idle = [node for node in layout.present if not layout.holds_slots(node)]
+    if strays := [node for node in idle if node.facts.has_keys]:
+        return Plan(State.BLOCKED, f"{_listed(strays)} may have the data of {lost.label}")
+    able = shard.members or [node for node in idle if not node.is_primary or layout.is_alone(node)]
+    if not able:
+        return Plan(State.NEEDS_NODES, f"no node is free to take the slots of {lost.label}")
+    reason = f"takes the slots of {lost.label} without their keys, of which no copy is left"
+    return _do(Verb.GIVE_UP, able[0], reason, lost)
+
+
+def _forget(layout: Layout) -> _Options:
+    followed = {node.primary_id for node in layout.present}
+    gone = [
+        node
+        for node_id, node in layout.by_id.items()
+        if node_id in layout.gone_ids and not node.slots and node_id not in followed
+    ]
+    first = next((node for node in layout.present if node.is_up), None)
+    if not gone or first is None:
+        return
+    if not layout.is_durable:
+        yield _do(Verb.FORGET, first, f"forgets the former {_listed(gone)}", *gone)
+        return
+    for node in gone:
+        # Only its primary can remove a member, and a former primary names none.
+        owners = [shard.primary for shard in layout.shards.values() if shard.primary.is_up]
+        actor = next((each for each in owners if node.node_id in each.facts.member_ids), first)
+        yield _do(Verb.FORGET, actor, f"forgets the former {node.label}", node)
+
+
+def is_surplus(layout: Layout, shard: Shard, node: Member) -> bool:
+    """Whether a shard has all its copies without a replica."""
+    return shard.primary.is_whole and shard.whole_count(without=node) >= layout.shape.copies
+
+
+def _is_free(layout: Layout, node: Member, *, is_urgent: bool) -> bool:
+    """Whether a node can leave its place; `is_urgent`: even that in a new shard."""
+    shard = layout.shard_of(node)
+    if shard is None or not node.is_up or node.facts.is_busy:
+        return False
+    if node.is_primary:
+        return layout.is_alone(node) and not node.facts.has_keys
+    if layout.is_durable:
+        return False
+    if shard.primary.slots:
+        # One that is still copying has only just come, in exchange for another.
+        return node.is_whole and shard in layout.kept and is_surplus(layout, shard, node)
+    if node.facts.has_keys and _orphaned(layout):
+        return False
+    return is_urgent or shard not in layout.kept or len(shard.active) > layout.shape.copies
+
+
+def _left_primary(layout: Layout, node: Member) -> list[Member]:
+    """The primary that loses a copy of its data if a node leaves."""
+    shard = layout.shard_of(node)
+    return [shard.primary] if shard is not None and shard.primary.slots else []
+
+
+def _fill(layout: Layout) -> _Options:
+    needy = [shard for shard in layout.kept if len(shard.active) < layout.shape.copies]
+    # Data comes first. New shards are completed one by one, so that slots can move to them.
+    needy.sort(key=lambda s: (0, len(s.active)) if s.primary.slots else (1, -len(s.active)))
+    free: dict[bool, list[Member]] = {}
+    for shard in needy:
+        primary, is_urgent = shard.primary, bool(shard.primary.slots)
+        if not primary.is_up:
+            continue
+        if is_urgent not in free:
+            active = filter(layout.is_active, layout.present)
+            free[is_urgent] = [each for each in active if _is_free(layout, each, is_urgent=is_urgent)]
+        able = [node for node in free[is_urgent] if node.primary_id != primary.node_id]
+        for node in _best_first(layout, shard, able):
+            parties = [primary, *_left_primary(layout, node)]
+            reason = f"becomes a replica of {primary.label}"
+            yield _do(Verb.FOLLOW, node, reason, primary, parties=parties)
+
+
+def _best_first(layout: Layout, shard: Shard, nodes: list[Member]) -> list[Member]:
+    """Among equals, the most common place goes first: it would be the hardest to use later."""
+    zones = Counter(node.facts.place.zone for node in nodes)
+    machines = Counter(node.facts.place.machine for node in nodes)
+
+    def cost(node: Member) -> tuple[int, int, int]:
+        home, place = layout.shard_of(node), node.facts.place
+        relief = home.crowding(node) if home in layout.kept and home is not None else 0
+        return shard.crowding(node) - relief, -zones[place.zone], -machines[place.machine]
+
+    return sorted(nodes, key=cost)
+
+
+# ---- changes of shape ----------------------------------------------------------------------------
+
+
+def at_work(nodes: list[Member]) -> list[Member]:
+    return [node for node in nodes if node.facts.is_manual]
+
+
+def maybe_unrest(layout: Layout, view: View) -> Plan | None:
+    """Why the cluster is not to be changed now, except for repairs."""
+    nodes = [node for node in layout.present if node.is_up or not layout.is_idle_spare(node)]
+    if found := [node for node in nodes if not node.is_up]:
+        return Plan(State.WAITING, f"not up: {_listed(found)}")
+    if found := [node for node in nodes if node.facts.has_open_slots]:
+        text = f"slots are open at {_listed(found)}"
+        return Plan(State.BLOCKED, f"{text}; if that lasts, run 'clustrio cluster fix'")
+    if found := [node for node in nodes if node.facts.is_busy or layout.shard_of(node) is None]:
+        return Plan(State.WAITING, f"slots or roles are changing at {_listed(found)}")
+    if found := [node for node in nodes if not node.is_whole and layout.holds_slots(node)]:
+        return Plan(State.WAITING, f"no whole copy yet at {_listed(found)}")
+    if found := at_work(nodes):
+        text = f"a client has changed the cluster at {_listed(found)} in the last ten minutes"
+        return Plan(State.WAITING, f"{text}; set the shape to go on at once")
+    if not view.is_calm and any(node.facts.has_keys for node in nodes):
+        return Plan(State.WAITING, "a node was missing a moment ago")
+    return None
+
+
+def _shrink(layout: Layout, view: View) -> _Options:
+    for shard in layout.kept:
+        if not layout.is_active(shard.primary):
+            for node in shard.active:
+                reason = f"takes the lead from {shard.primary.label}, which is a spare"
+                yield _do(Verb.LEAD, node, reason, shard.primary, parties=[shard.primary])
+    if layout.is_durable:
+        return
+    surplus = _surplus_shards(layout)
+    if surplus:
+        yield _drain(layout, view, surplus[0])
+    for node in reversed(layout.present):
+        shard = layout.shard_of(node)
+        if node.is_primary or shard is None or shard in surplus:
+            continue
+        if shard.primary.slots and not is_surplus(layout, shard, node):
+            continue
+        if not layout.is_active(node):
+            reason = "is a spare, and leaves its shard"
+        elif len(layout.kept) < layout.shape.shards and _is_free(layout, node, is_urgent=False):
+            reason = "leaves its shard to begin a new one"
+        else:
+            continue
+        yield _do(Verb.DETACH, node, reason, parties=_left_primary(layout, node))
+
+
+def _surplus_shards(layout: Layout) -> list[Shard]:
+    """The shards whose slots must go to others, the smallest first."""
+    shards = [s for s in layout.shards.values() if s.primary.slots and s not in layout.kept]
+    return sorted(shards, key=lambda shard: len(shard.primary.slots))
+
+
+def _drain(layout: Layout, view: View, shard: Shard) -> Plan:
+    limits = [each.primary.facts.limit_bytes for each in layout.kept]
+    used = sum(node.facts.used_bytes for node in layout.present if node.slots)
+    if all(limits) and used > min(limits) * len(limits):
+        return Plan(
+            State.BLOCKED,
+            f"{len(limits)} shards have no room for {used >> 20} MB; raise maxmemory, or set a "
+            "shape with more shards",
+        )
+    moves = plan_drain(_primaries([*layout.kept, shard]), shard.primary.node_id)
+    return _move(layout, view, moves, "its shard is to be removed")
+
+
+def maybe_lack(layout: Layout) -> Plan | None:
+    """Why the shards do not have the nodes that they are to have."""
+    shape = layout.shape
+    misfits = [node for node in layout.present if not layout.is_active(node)]
+    misfits = [node for node in misfits if not layout.is_idle_spare(node)]
+    misfits += [shard.primary for shard in _surplus_shards(layout)]
+    misfits += [shard.primary for shard in layout.kept if len(shard.active) > shape.copies]
+    if misfits and layout.is_durable:
+        return Plan(
+            State.BLOCKED,
+            f"members do not leave durable shards by themselves ({_listed(misfits)}); use "
+            "'clustrio cluster del-node', or set a larger shape",
+        )
+    if (lacking := shape.size - len(layout.active_names)) > 0:
+        text = f"the shape takes {shape.size} nodes, but there are {shape.size - lacking}"
+        return Plan(State.NEEDS_NODES, text)
+    misfits += [shard.primary for shard in layout.kept if len(shard.active) < shape.copies]
+    if misfits or len(layout.kept) < shape.shards:
+        strays = [node for node in layout.present if layout.is_alone(node) and node.facts.has_keys]
+        if strays:
+            return Plan(State.WAITING, f"keys, but no slots, are at {_listed(strays)}")
+        return Plan(State.WAITING, "no node is free for the shards that lack one")
+    return None
+
+
+def is_gain(before: int, after: int) -> bool:
+    return after < before
+
+
+def _swap(layout: Layout) -> _Options:
+    """The first half of an exchange; `_fill` does the rest when the new copy is whole."""
+    if layout.is_durable:
+        return
+    replicas = [(s, node) for s in layout.kept for node in s.active if not node.is_primary]
+    for home, node in replicas:
+        crowding = home.crowding(node)
+        for shard, other in replicas if crowding else ():
+            if shard is home or other.facts.place == node.facts.place:
+                continue
+            after = shard.crowding(node, without=other) + home.crowding(other, without=node)
+            if is_gain(crowding + shard.crowding(other), after):
+                reason = f"becomes a replica of {shard.primary.label}, to keep copies apart"
+                parties = [shard.primary, home.primary]
+                yield _do(Verb.FOLLOW, node, reason, shard.primary, parties=parties)
+                break
+
+
+def _primaries(shards: Iterable[Shard]) -> list[Primary]:
+    return [Primary(shard.primary.node_id, shard.primary.slots) for shard in shards]
+
+
+def _even_out(layout: Layout, view: View) -> _Options:
+    counts = [len(shard.primary.slots) for shard in layout.kept]
+    # In small shards, the slot that is left over by the division exceeds the threshold.
+    if max(counts) - min(counts) > 1:
+        moves = plan_rebalance(_primaries(layout.kept), use_empty_primaries=True).moves
+        if moves:
+            yield _move(layout, view, moves, "the shards are to be equal")
+
+
+def _move(layout: Layout, view: View, moves: Sequence[Move], why: str) -> Plan:
+    source, target = layout.by_id[moves[0].source_id], layout.by_id[moves[0].target_id]
+    pair = source.node_id, target.node_id
+    wanted = (move.slot for move in moves if (move.source_id, move.target_id) == pair)
+    slots = SlotSet.of(islice(wanted, view.slots_per_step if source.facts.has_keys else None))
+    step = Step(Verb.MOVE, source.node_id, pair[1:], slots, pair[1:])
+    reason = f"{source.label} moves {len(slots)} slots to {target.label}, because {why}"
+    return Plan(State.WORKING, reason, step)
+
+
+def _domain(node: Member) -> str:
+    """The largest known thing with which a node fails."""
+    return node.facts.place.zone or node.facts.place.machine
+
+
+def spread_primaries(layout: Layout) -> _Options:
+    """Only primaries vote, so a zone with half of them would take the cluster down with it.
+
+    A zone with two fewer may be out of reach of one change of roles. So this follows chains of
+    them, and takes the last link first.
+    """
+    counts = Counter(_domain(shard.primary) for shard in layout.kept)
+    for start, most in counts.items():
+        reached = [start] if 2 * most >= len(layout.kept) else []
+        for domain in reached:
+            for shard in [each for each in layout.kept if _domain(each.primary) == domain]:
+                for node in [each for each in shard.active if _domain(each) not in reached]:
+                    if counts[_domain(node)] <= most - 2:
+                        primary = shard.primary
+                        reason = f"takes the lead from {primary.label}, to spread the votes"
+                        yield _do(Verb.LEAD, node, reason, primary, parties=[primary])
+                    else:
+                        reached.append(_domain(node))
+
+
+def _warnings(layout: Layout) -> tuple[str, ...]:
+    if not layout.shape.replicas:
+        return ("there are no replicas, so each node has the only copy of its keys",)
+    found = []
+    exposed = [
+        shard.primary
+        for shard in layout.kept
+        if all(_domain(one) == _domain(other) for one, other in combinations(shard.active, 2))
+    ]
+    if exposed:
+        found.append(f"all copies are in one zone or on one machine: {_listed(exposed)}")
+    domain, most = Counter(_domain(shard.primary) for shard in layout.kept).most_common(1)[0]
+    if 2 * most >= len(layout.kept):
+        text = f"{most} of {len(layout.kept)} primaries are in {domain or 'one place'}"
+        found.append(f"{text}, so no replica can be elected if that fails")
+    return tuple(found)

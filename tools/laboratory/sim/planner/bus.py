@@ -1,0 +1,281 @@
+"""A model of the bus: what one node knows of the others, and its links to them.
+
+It follows the rules of `gossip` that matter to a planner. A node learns slots and names only from
+their owners, the greater epoch wins, an address is good until its node moves, a cut link is noticed
+late, and a forgotten node is banned. It sends no heartbeats, which is why it is fast.
+"""
+
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from attrs import define
+
+from .....gossip.members import BAN_MS
+from .....gossip.planner.host import Peer
+from .....gossip.planner.messages import Message, SilentNode
+from .....slots.address import Address
+from .....slots.shape import Place
+from .....slots.slotset import SlotSet
+
+if TYPE_CHECKING:
+    from .world import World
+
+NO_SLOTS: Final = SlotSet()
+NOWHERE: Final = Address("", 0)
+
+
+@define(eq=False)
+class Record:
+    """A line of nodes.conf."""
+
+    node_id: str
+    primary_id: str
+    address: Address
+    name: str = ""
+    slots: SlotSet = NO_SLOTS
+    epoch: int = 0
+
+
+@define(eq=False)
+class Link:
+    """A connection; only what its acceptor sends matters."""
+
+    link_id: int
+    opener: "BusNode"
+    acceptor: "BusNode"
+    #: When its ends notice that it has been cut.
+    ends_at: int | None = None
+
+
+class BusNode:
+    """A node with one id, which lasts as long as its disk."""
+
+    def __init__(self, world: "World", node_id: str, name: str, place: Place) -> None:
+        self.world = world
+        self.node_id, self.name, self.place = node_id, name, place
+        self.myself = Record(node_id, node_id, NOWHERE, name)
+        self.known = {node_id: self.myself}
+        self.is_up = False
+        #: Only nodes on the same side of a partition reach each other.
+        self.side = 0
+        self.outbound: dict[str, Link] = {}
+        self.inbound: dict[str, Link] = {}
+        #: None stands for a heartbeat.
+        self.inbox: deque[tuple[Link, Message | None]] = deque()
+        #: The members without a working link, and since when.
+        self.lost_at: dict[str, int] = {}
+        self.silent_ids: set[str] = set()
+        self._banned_until: dict[str, int] = {}
+        self._peers: dict[str, Peer] = {}
+        self._peer_list: tuple[Peer, ...] = ()
+        self._changed_ids: dict[str, None] = {}
+
+    def start_bus(self, address: Address) -> None:
+        self.is_up, self.myself.address = True, address
+        self.lost_at = dict.fromkeys(self.known, self.world.now)
+        del self.lost_at[self.node_id]
+        for collection in (self.silent_ids, self._banned_until, self.inbox):
+            collection.clear()
+        self._changed_ids.update(dict.fromkeys(self.known))
+
+    def reaches(self, other: "BusNode") -> bool:
+        return self.is_up and other.is_up and self.side == other.side
+
+    # ---- what the planner sees ----
+
+    def peers(self) -> tuple[Peer, ...]:
+        if self._changed_ids:
+            for node_id in self._changed_ids:
+                if node_id in self.known:
+                    self._peers[node_id] = self._peer(self.known[node_id])
+                else:
+                    self._peers.pop(node_id, None)
+            self._changed_ids.clear()
+            self._peer_list = tuple(self._peers.values())
+        return self._peer_list
+
+    def _peer(self, record: Record) -> Peer:
+        node_id = record.node_id
+        link, inbound = self.outbound.get(node_id), self.inbound.get(node_id)
+        return Peer(
+            *(node_id, record.name, record.primary_id, record.slots, record.epoch),
+            *(node_id in self.silent_ids, 0, record.address),
+            None if link is None else link.link_id,
+            None if inbound is None else inbound.link_id,
+        )
+
+    def unassigned(self) -> SlotSet:
+        slots = self.world.all_slots
+        for record in self.known.values():
+            if record.slots:
+                slots -= record.slots
+        return slots
+
+    # ---- links ----
+
+    def cut(self, link: Link, delay_ms: int) -> None:
+        """Nothing passes any more over a link that this node has opened."""
+        if link.ends_at is None:
+            link.ends_at = self.world.now + delay_ms
+            if link.acceptor.node_id in self.known:
+                self.lost_at.setdefault(link.acceptor.node_id, self.world.now)
+        if not delay_ms:
+            self._close(link)
+
+    def _close(self, link: Link) -> None:
+        other = link.acceptor
+        del self.outbound[other.node_id], other.inbound[self.node_id]
+        del self.world.links[link.link_id]
+        self._changed_ids[other.node_id] = other._changed_ids[self.node_id] = None
+
+    def tick_links(self) -> None:
+        world = self.world
+        for node_id, since in list(self.lost_at.items()):
+            link, other = self.outbound.get(node_id), world.by_id.get(node_id)
+            if link is not None and world.now >= (link.ends_at or 0):
+                self._close(link)
+                link = None
+            if node_id in world.forgotten_ids and self._hears_of_ban(node_id):
+                self.forget(node_id)
+            if node_id not in self.known:
+                continue
+            is_there = other is not None and other.myself.address == self.known[node_id].address
+            if link is None and other is not None and is_there and self.reaches(other):
+                self._connect(other)
+            elif world.now - since >= world.timeout_ms and node_id not in self.silent_ids:
+                self.silent_ids.add(node_id)
+                self._changed_ids[node_id] = None
+
+    def _hears_of_ban(self, node_id: str) -> bool:
+        links = self.outbound.values()
+        return any(link.ends_at is None and link.acceptor._is_banned(node_id) for link in links)
+
+    def _connect(self, other: "BusNode") -> None:
+        world = self.world
+        world.link_count += 1
+        link = world.links[world.link_count] = Link(world.link_count, self, other)
+        self.outbound[other.node_id] = other.inbound[self.node_id] = link
+        del self.lost_at[other.node_id]
+        self.silent_ids.discard(other.node_id)
+        self._changed_ids[other.node_id] = other._changed_ids[self.node_id] = None
+        if self.node_id in other.known:
+            other.add(self)
+        for node_id, until in other._banned_until.items():
+            if until > world.now:
+                self.forget(node_id)
+        for node_id in sorted(other.outbound.keys() - self.known.keys()):
+            third = other.outbound[node_id].acceptor
+            if not self._is_banned(node_id):
+                self.add(third)
+                if third.reaches(other) and not third._is_banned(self.node_id):
+                    third.add(self)
+        self.hear(other)
+        self._take_updates(other)
+
+    # ---- members and slots ----
+
+    def _is_banned(self, node_id: str) -> bool:
+        return self._banned_until.get(node_id, 0) > self.world.now
+
+    def add(self, other: "BusNode") -> None:
+        """Learn of a node, or of its new address."""
+        self.world.checks.on_link(self, other)
+        self._banned_until.pop(other.node_id, None)
+        self._record(other.node_id).address = other.myself.address
+
+    def _record(self, node_id: str) -> Record:
+        if node_id not in self.known:
+            self.known[node_id] = Record(node_id, node_id, NOWHERE)
+            self.lost_at[node_id] = self.world.now
+        self._changed_ids[node_id] = None
+        return self.known[node_id]
+
+    def forget(self, node_id: str) -> None:
+        if node_id not in self.known or node_id in (self.node_id, self.myself.primary_id):
+            return
+        del self.known[node_id]
+        if node_id in self.outbound:
+            self.cut(self.outbound[node_id], 0)
+        if (link := self.inbound.get(node_id)) is not None:
+            link.opener.cut(link, 0)
+        self.lost_at.pop(node_id, None)
+        self.silent_ids.discard(node_id)
+        self._banned_until[node_id] = self.world.now + BAN_MS
+        self.world.forgotten_ids.add(node_id)
+        self._changed_ids[node_id] = None
+        for link in list(self.inbound.values()):
+            if link.ends_at is None:
+                link.opener.forget(node_id)
+
+    def learn(self, node: SilentNode) -> None:
+        node_id = node.node_id
+        if node_id == self.node_id or node_id in self.outbound or self._is_banned(node_id):
+            return
+        record = self._record(node_id)
+        if not record.name:
+            record.name, record.primary_id = node.name, node.primary_id
+        if node.slots and node.config_epoch > record.epoch:
+            self.claim(record, node.slots, node.config_epoch)
+
+    def announce(self) -> None:
+        """This node's role or slots have changed."""
+        self._changed_ids[self.node_id] = None
+        for link in self.inbound.values():
+            if link.ends_at is None:
+                link.opener.inbox.append((link, None))
+
+    def hear(self, other: "BusNode") -> None:
+        """Take in a heartbeat."""
+        record, told = self._record(other.node_id), other.myself
+        record.name, record.primary_id = told.name, told.primary_id
+        if told.primary_id != other.node_id:
+            successor = other.known.get(told.primary_id)
+            if record.slots and successor is not None and successor.node_id in self.known:
+                self._update(successor)
+            record.slots = NO_SLOTS
+        elif told.slots != record.slots or told.epoch != record.epoch:
+            self.claim(record, told.slots, told.epoch)
+        primary = self.known[self.myself.primary_id]
+        root = self.known.get(primary.primary_id, primary)
+        if root is not primary and root.primary_id == root.node_id != self.node_id:
+            self.replicate(root.node_id)
+
+    def _take_updates(self, other: "BusNode") -> None:
+        """The other node objects to what this one says about the slots of its shard."""
+        ours = self.known[self.myself.primary_id]
+        if ours.slots:
+            for owner in list(other.known.values()):
+                if owner.epoch > ours.epoch and not owner.slots.is_disjoint(ours.slots):
+                    self._update(owner)
+
+    def _update(self, owner: Record) -> None:
+        record = self.known.get(owner.node_id)
+        if record is not None and record is not self.myself and owner.epoch > record.epoch:
+            self.claim(record, owner.slots, owner.epoch)
+
+    def claim(self, claimer: Record, slots: SlotSet, epoch: int) -> None:
+        ours = self.known[self.myself.primary_id]
+        had, won = ours.slots, slots
+        claimer.epoch, claimer.primary_id = epoch, claimer.node_id
+        for record in self.known.values():
+            if record.slots and record is not claimer and not record.slots.is_disjoint(slots):
+                if record.epoch < epoch:
+                    record.slots -= slots
+                    self._changed_ids[record.node_id] = None
+                else:
+                    won -= record.slots
+        claimer.slots |= won
+        self._changed_ids[claimer.node_id] = None
+        if claimer is self.myself or claimer is ours or had == ours.slots:
+            return
+        if not ours.slots and had == slots:
+            self.replicate(claimer.node_id)
+        elif ours is self.myself:
+            self.on_slots_lost(had - ours.slots)
+
+    def replicate(self, primary_id: str) -> None:
+        self.myself.primary_id = primary_id
+        self.announce()
+
+    def on_slots_lost(self, slots: SlotSet) -> None:
+        self.announce()

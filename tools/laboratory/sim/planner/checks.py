@@ -1,0 +1,194 @@
+"""The promises of the planner, checked against the truth whenever a node acts.
+
+* **one**: no cluster is founded beside another, unless there are more nodes than the shape takes
+  and the DNS hides the others. Nodes of different clusters never meet.
+* **kept**: no step destroys the last copy of a slot, gives up data that a disk still has, or takes
+  a shard whose copies are well placed below their number.
+* **owners**: only proof or a majority replaces a primary, and in durable shards neither does.
+* **turns**: steps with the consent of the same nodes do not overlap.
+* **still**: no slot moves unless the shape has changed, nothing is copied because of a node that
+  returns in time, and a person is left alone.
+* **ends**, **spread**: see `check_result`.
+"""
+
+from collections import Counter
+from typing import TYPE_CHECKING
+
+from .....gossip.planner.messages import Consent
+from .....slots.shape import Shape, State, Step, Verb, closeness
+from .....slots.slotset import SlotSet
+from ..verdict import NotConverged, Violation
+from .bus import BusNode
+from .node import Node
+
+if TYPE_CHECKING:
+    from .world import World
+
+
+class SplitError(Exception):
+    """A second cluster was founded, and no node could know better."""
+
+
+class Checks:
+    """What has happened so far, as far as it excuses anything."""
+
+    def __init__(self, world: "World") -> None:
+        self._world = world
+        #: Without those that forget nodes, which may be due long after all others.
+        self.step_count = 0
+        self.may_move = self.may_copy = True
+        #: When a fault last began. A step may overtake the news of it.
+        self.fault_at = 0
+        #: The node at which a person has moved slots, and when.
+        self.person: tuple[Node, int] | None = None
+        self._whole_at = 0
+        #: Slots whose copies may be deleted, because a shard has gone on without them.
+        self._excused = SlotSet()
+        self._count = 0
+        #: For each actor: when it last asked, and the count at its last consent.
+        self._consented: dict[str, tuple[int, int]] = {}
+        self._last_step: tuple[int, str, frozenset[str]] = (0, "", frozenset())
+
+    def on_round(self) -> None:
+        world = self._world
+        if all(node.is_up and not node.side and not node.lost_at for node in world.nodes.values()):
+            self._whole_at = world.now
+            if self.may_copy and world.now > self.fault_at + world.timeout_ms:
+                self.may_move = self.may_copy = not world.is_in(State.DONE)
+        elif self._is_long_outage():
+            self.may_copy = True
+
+    def _is_long_outage(self) -> bool:
+        world = self._world
+        return world.now - self._whole_at >= world.options.replace_ms - world.timeout_ms
+
+    def _is_news(self) -> bool:
+        return self._world.now - self.fault_at <= 2 * self._world.timeout_ms
+
+    def on_found(self, founder: Node) -> None:
+        world = self._world
+        self.may_move = self.may_copy = True
+        for node in world.nodes.values():
+            if node.declaration is not None:
+                is_listed = node.myself.address in founder.addresses_seen
+                if is_listed or len(world.nodes) <= world.options.shape.size:
+                    raise Violation("one", f"{founder.name} founds a cluster beside {node.name}")
+                raise SplitError
+
+    def on_link(self, node: BusNode, other: BusNode) -> None:
+        ends = (self._world.by_id.get(each.node_id) for each in (node, other))
+        ids = {end.declaration and end.declaration.cluster_id for end in ends if end is not None}
+        if len(ids) > 1:
+            raise Violation("one", f"{node.name} meets {other.name}, of another cluster or of none")
+
+    def on_consent(self, actor_id: str, consent: Consent) -> None:
+        self._count += 1
+        if consent.sent_at >= self._consented.get(actor_id, (0, 0))[0]:
+            self._consented[actor_id] = (consent.sent_at, self._count)
+
+    def _holders(self, slots: SlotSet) -> list[Node]:
+        return [node for node in self._world.nodes.values() if not node.data.is_disjoint(slots)]
+
+    def on_step(self, node: Node, step: Step) -> None:
+        self.step_count += step.verb is not Verb.FORGET
+        self._check_turns(node, step)
+        self._check_still(node, step)
+        if step.verb in (Verb.TAKE_OVER, Verb.GIVE_UP):
+            self._check_successor(node, step)
+        elif step.verb in (Verb.FOLLOW, Verb.DETACH) and node.data:
+            self._check_leaving(node)
+        elif step.verb is Verb.MOVE and not self._is_news():
+            self._check_target(node, step)
+
+    def _check_turns(self, node: Node, step: Step) -> None:
+        """One of the nodes that consent to a step must have done so after the step before."""
+        voter_ids = node.planner.plan.voter_ids
+        asked_at, count = self._consented.pop(node.node_id, (0, 0))
+        needs_none = step.verb is Verb.FOLLOW and not node.data
+        if needs_none or self._world.now - asked_at > self._world.timeout_ms // 2:
+            return
+        last_count, last_id, last_voter_ids = self._last_step
+        if count <= last_count and last_id != node.node_id and last_voter_ids == voter_ids:
+            raise Violation("turns", f"{node.name} acts on consent from before the last step")
+        self._last_step = (self._count, node.node_id, voter_ids)
+
+    def _check_still(self, node: Node, step: Step) -> None:
+        world = self._world
+        if step.verb is Verb.MOVE and not self.may_move:
+            raise Violation("still", f"{node.name} moves slots, though the shape is the same")
+        if step.verb in (Verb.FOLLOW, Verb.DETACH, Verb.FORGET) and not self.may_copy:
+            raise Violation("still", f"{node.name} takes the step {step.verb.value} for no reason")
+        if self.person is not None and step.verb in (Verb.MOVE, Verb.LEAD, Verb.DETACH):
+            if self.fault_at <= self.person[1] < world.now - world.timeout_ms:
+                raise Violation("still", f"{node.name} acts while a person is at work")
+
+    def _check_successor(self, node: Node, step: Step) -> None:
+        world, lost = self._world, node.known[step.node_ids[0]]
+        has_proof = lost.node_id not in world.by_id
+        if world.options.is_durable:
+            raise Violation("owners", f"{node.name} takes the slots of a durable shard")
+        owners = [each.node_id for each in node.known.values() if each.slots]
+        is_minority = 2 * sum(each not in node.silent_ids for each in owners) <= len(owners)
+        if not has_proof and (step.verb is Verb.TAKE_OVER or is_minority):
+            raise Violation("owners", f"{node.name} replaces {lost.name}, which may be serving")
+        holders = self._holders(lost.slots - node.data - self._excused)
+        if step.verb is Verb.GIVE_UP:
+            # Without an AOF, a node that is silent for too long counts as having nothing.
+            is_late = self._is_long_outage() and not world.options.has_aof
+            holders = [each for each in holders if not is_late or node.reaches(each)]
+            if holders and holders[0].node_id in node.known:
+                raise Violation("kept", f"{node.name} gives up what {holders[0].name} has")
+            self._excused |= lost.slots
+
+    def _shard(self, primary_id: str) -> list[Node]:
+        nodes = self._world.nodes.values()
+        return [each for each in nodes if each.myself.primary_id == primary_id and each.is_whole]
+
+    def _check_leaving(self, node: Node) -> None:
+        if self._is_news() or node.declaration is None or node.declaration.shape is None:
+            return
+        slots = node.known[node.myself.primary_id].slots & node.data
+        if slots and self._world.options.is_durable:
+            raise Violation("owners", f"{node.name} leaves a durable shard")
+        others = [each for each in self._holders(slots) if each is not node]
+        is_crowded = any(closeness(node.place, each.place) for each in others)
+        if slots and len(others) < (1 if is_crowded else node.declaration.shape.copies):
+            raise Violation("kept", f"{node.name} leaves a shard that has too few copies then")
+        if not slots and node.data - self._excused:
+            rest = node.data - self._excused
+            for holder in self._holders(rest):
+                rest -= SlotSet() if holder is node else holder.data
+            if rest:
+                raise Violation("kept", f"{node.name} leaves with the last copy of {rest.text()}")
+
+    def _check_target(self, node: Node, step: Step) -> None:
+        shape = node.declaration and node.declaration.shape
+        target = self._world.by_id.get(step.node_ids[0])
+        if shape is not None and target is not None and not target.myself.slots:
+            nodes = self._world.nodes.values()
+            if sum(each.myself.primary_id == target.node_id for each in nodes) < shape.copies:
+                raise Violation("kept", f"{node.name} moves slots to a shard without its replicas")
+
+    def check_result(self, shape: Shape) -> None:
+        """The cluster has the shape, and survives the loss of any zone, or its plan says why not."""
+        world = self._world
+        nodes = [world.nodes[number] for number in sorted(world.nodes)]
+        active, owners = nodes[: shape.size], [node for node in nodes if node.myself.slots]
+        shards = [self._shard(owner.node_id) for owner in owners]
+        counts = [len(owner.myself.slots) for owner in owners]
+        if len(owners) != shape.shards or any(len(shard) != shape.copies for shard in shards):
+            raise NotConverged("ends", f"the shards have {list(map(len, shards))} copies")
+        if sum(counts) != len(world.all_slots) or max(counts) > 1.05 * min(counts) + 1:
+            raise NotConverged("ends", f"the shards have {counts} slots")
+        if any(node.data or not node.is_primary or node in owners for node in nodes[shape.size :]):
+            raise NotConverged("ends", "a spare is not empty")
+        if not world.options.zone_count or not shape.replicas or world.options.is_durable:
+            return
+        is_exposed = any(len({node.place.zone for node in shard}) == 1 for shard in shards)
+        most = max(Counter(owner.place.zone for owner in owners).values())
+        is_outvoted = 2 * most >= len(owners)
+        if (is_exposed or is_outvoted) and not all(node.planner.plan.warnings for node in active):
+            raise Violation("spread", "the loss of a zone would be fatal, and no plan says so")
+        if world.options.zone_count == 3 and shape.shards > 2:
+            if is_exposed or (is_outvoted and shape.shards != 4):
+                raise Violation("spread", "the loss of a zone would be fatal, and need not be")

@@ -1,0 +1,221 @@
+"""A server around a planner: its data, its elections, and the commands that steps consist of.
+
+The data is the set of slots whose keys a node has. A restart keeps it, and only a lost disk or a
+command destroys it. Copies, moves and changes of roles take time, and fail if a node is lost.
+"""
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Final
+
+from .....gossip.planner.core import Planner
+from .....gossip.planner.host import Local, Settings
+from .....gossip.planner.messages import Consent, Declaration, Message, Probe
+from .....slots.address import Address
+from .....slots.shape import Facts, Place, Step, Verb
+from .....slots.slotset import SlotSet
+from .bus import NO_SLOTS, BusNode
+
+if TYPE_CHECKING:
+    from .world import World
+
+_LOAD_MS: Final = 500
+
+
+class Node(BusNode):
+    """The `Host` of a planner."""
+
+    def __init__(self, world: "World", node_id: str, name: str, place: Place) -> None:
+        super().__init__(world, node_id, name, place)
+        self.declaration: Declaration | None = None
+        self.data = NO_SLOTS
+        #: The primary with which it has synchronized since its start.
+        self.copy_of = ""
+        self.is_stopping = False
+        self.addresses_seen: list[Address] = []
+        self._loaded_at = 0
+        self._copied_at: int | None = None
+        #: A move or a change of roles, and when it is complete.
+        self._job: tuple[Step, int] | None = None
+        self._importing_until = 0
+        self._facts = Facts(place)
+
+    def start(self, address: Address) -> None:
+        world, options = self.world, self.world.options
+        self.start_bus(address)
+        self.copy_of, self._copied_at, self._job, self.is_stopping = "", None, None, False
+        self._loaded_at = world.now + _LOAD_MS * bool(self.data)
+        settings = Settings(
+            self.name, options.shape, world.timeout_ms, options.replace_ms, options.slots_per_step
+        )
+        self.planner = Planner(self, settings, self.declaration, world.now, world.decider(self))
+
+    @property
+    def is_primary(self) -> bool:
+        return self.myself.primary_id == self.node_id
+
+    @property
+    def is_whole(self) -> bool:
+        return self.is_primary or self.copy_of == self.myself.primary_id
+
+    def tick(self) -> None:
+        world = self.world
+        if self.lost_at:
+            self.tick_links()
+        inbox = self.inbox
+        for _ in range(len(inbox) if world.is_on_time() else len(inbox) // 2):
+            link, message = inbox.popleft()
+            if self.outbound.get(link.acceptor.node_id) is not link:
+                continue
+            if message is not None:
+                self.planner.receive(link.acceptor.node_id, link.link_id, message, world.now)
+            elif link.ends_at is None:
+                self.hear(link.acceptor)
+        if self._job is not None and world.now >= self._job[1]:
+            self._finish(self._job[0])
+        if not self.is_primary and world.now >= self._loaded_at:
+            self._tick_replica()
+        self.planner.tick(world.now)
+
+    # ---- replication and elections ----
+
+    def _maybe_linked(self, node_id: str) -> "Node | None":
+        link = self.outbound.get(node_id)
+        return None if link is None or link.ends_at is not None else self.world.by_id[node_id]
+
+    def _tick_replica(self) -> None:
+        world, primary = self.world, self._maybe_linked(self.myself.primary_id)
+        if primary is None or not primary.is_primary:
+            self._copied_at = None
+            if self.myself.primary_id in self.silent_ids and self.is_whole and self._wins():
+                self.promote()
+        elif self.is_whole or (self.data and self.data == primary.data):
+            self.copy_of, self.data = primary.node_id, primary.data
+        elif self._copied_at is None:
+            self._copied_at = world.now + world.options.copy_ms
+            self.data = NO_SLOTS
+        elif world.now >= self._copied_at:
+            self.copy_of, self.data = primary.node_id, primary.data
+
+    def _wins(self, *, is_manual: bool = False) -> bool:
+        primary_id = self.myself.primary_id
+        owners = [record.node_id for record in self.known.values() if record.slots]
+        voters = [voter for voter in map(self._maybe_linked, owners) if voter is not None]
+        votes = sum(
+            (is_manual or primary_id in voter.silent_ids)
+            and primary_id in voter.known
+            and voter.known[primary_id].slots == self.known[primary_id].slots
+            for voter in voters
+        )
+        return primary_id in owners and 2 * votes > len(owners)
+
+    def promote(self) -> None:
+        slots = self.known[self.myself.primary_id].slots
+        self.copy_of = ""
+        self.take(slots)
+        self.data &= slots
+        for link in list(self.inbound.values()):
+            if link.ends_at is None and link.opener.myself.slots:
+                # Voters do not vote twice for the same slots.
+                link.opener.hear(self)
+
+    def take(self, slots: SlotSet) -> None:
+        self.world.epoch += 1
+        self.claim(self.myself, self.myself.slots | slots, self.world.epoch)
+        self.announce()
+
+    def replicate(self, primary_id: str) -> None:
+        self.copy_of, self._copied_at, self._job = "", None, None
+        super().replicate(primary_id)
+
+    def on_slots_lost(self, slots: SlotSet) -> None:
+        self.data -= slots
+        self.announce()
+
+    def _finish(self, step: Step) -> None:
+        self._job = None
+        other = self._maybe_linked(step.node_ids[0])
+        if other is None or not other.is_primary:
+            return
+        if step.verb is Verb.LEAD:
+            if self.copy_of == other.node_id and self._wins(is_manual=True):
+                self.data = other.data
+                self.promote()
+        elif step.slots <= self.myself.slots and self.node_id in other.known:
+            other.data |= self.data & step.slots
+            for node in self.world.nodes.values():
+                if node.copy_of == other.node_id and node.reaches(other):
+                    node.data = other.data
+            other.take(step.slots)
+            self.hear(other)
+
+    # ---- what the planner asks for ----
+
+    def local(self) -> Local:
+        now, options = self.world.now, self.world.options
+        is_busy = self._job is not None or now < self._importing_until
+        state = (self.is_whole, bool(self.data), is_busy)
+        if state != self._facts[1:4] or options.has_aof != self._facts.has_aof:
+            self._facts = Facts(
+                self.place, *state, has_aof=options.has_aof, is_durable=options.is_durable
+            )
+        return Local(now < self._loaded_at, self.is_stopping, self._facts)
+
+    def look_up(self) -> None:
+        self.addresses_seen = self.world.resolve()
+        problem = "" if self.addresses_seen else "the name has no address"
+        self.planner.search.on_addresses(self.addresses_seen, problem)
+
+    def probe(self, address: Address, probe: Probe) -> None:
+        self.world.probes.append((self, self.planner, address, probe))
+
+    def meet(self, address: Address, node_id: str) -> None:
+        other = self.world.at.get(address)
+        if other is not None and other.node_id == node_id and self.reaches(other):
+            self.add(other)
+            other.add(self)
+
+    def send(self, link_ids: Sequence[int], message: Message) -> None:
+        world = self.world
+        world.count(message, len(link_ids))
+        for link_id in link_ids:
+            link = world.links.get(link_id)
+            if link is not None and link.ends_at is None:
+                link.opener.inbox.append((link, message))
+                if type(message) is Consent:
+                    world.checks.on_consent(link.opener.node_id, message)
+
+    def save(self, declaration: Declaration) -> None:
+        self.declaration = declaration
+
+    def found(self, declaration: Declaration) -> None:
+        self.world.note(f"{self.name} founds a cluster")
+        self.world.checks.on_found(self)
+        self.declaration = declaration
+        self.take(self.world.all_slots)
+
+    def carry_out(self, step: Step, reason: str) -> None:
+        self.world.note(reason)
+        self.world.checks.on_step(self, step)
+        self.run(step)
+
+    def run(self, step: Step) -> None:
+        """The commands of a step, with the checks that they have in a server."""
+        world, verb = self.world, step.verb
+        is_empty = not self.is_primary or not (self.myself.slots or self.data)
+        if verb in (Verb.FOLLOW, Verb.GIVE_UP) and is_empty:
+            self.replicate(step.node_ids[0])
+        if verb in (Verb.TAKE_OVER, Verb.GIVE_UP) and not self.is_primary:
+            self.promote()
+        elif verb is Verb.DETACH and not self.is_primary:
+            self.replicate(self.node_id)
+            self.data = NO_SLOTS
+        elif verb is Verb.FORGET:
+            for node_id in step.node_ids:
+                self.forget(node_id)
+        elif verb in (Verb.MOVE, Verb.LEAD):
+            self._job = (step, world.now + (world.options.copy_ms if self.data else 0))
+            if (other := self._maybe_linked(step.node_ids[0])) is not None:
+                other._importing_until = self._job[1]
+
+    def last_failure(self) -> str:
+        return "that has had no effect"

@@ -1,0 +1,281 @@
+"""One run: nodes start, faults happen, and when these end, the cluster must reach its shape."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from functools import partial
+from typing import Final
+
+from attrs import define
+
+from .....slots.shape import State, Step, Verb
+from .....slots.slotset import SlotSet
+from ..planting import planted
+from ..verdict import NotConverged, Outcome, Verdict, Violation
+from .bugs import BUGS
+from .checks import SplitError
+from .node import Node
+from .swarm import Options, draw_shape
+from .world import ROUND_MS, World
+
+#: To reach the shape after the faults; a step that was refused is passed over for a minute.
+_SETTLE_MS: Final = 150_000
+_SETTLE_MS_PER_NODE: Final = 10_000
+
+
+@define(eq=False)
+class PlannerOutcome(Outcome):
+    """What came of a run of planners."""
+
+    step_count: int = 0
+
+    @property
+    def line(self) -> str:
+        """All in one line."""
+        if self.verdict is Verdict.OK:
+            return f"seed {self.seed}: ok, {self.step_count} steps, {self.message_count} messages"
+        return super().line
+
+
+class Run:
+    """One run; `world` can be looked at when it is over."""
+
+    def __init__(self, options: Options) -> None:
+        self.options = options
+        self.outcome = PlannerOutcome(options.seed)
+        self.world = World(options)
+        self._rng = self.world.rng
+        self._shape = options.shape
+        #: When faults end, and how.
+        self._repairs: list[tuple[int, Callable[[], None]]] = []
+
+    def go(self) -> PlannerOutcome:
+        """Run it."""
+        outcome, world, bug = self.outcome, self.world, self.options.bug
+        with outcome.judging(), planted(*([BUGS[bug]] if bug else [])), suppress(SplitError):
+            if self.options.is_large:
+                self._lose_a_zone()
+            else:
+                self._phases()
+        outcome.simulated_ms, outcome.message_count = world.now, world.message_count
+        outcome.step_count = world.checks.step_count
+        return outcome
+
+    def _phases(self) -> None:
+        world, options, rng = self.world, self.options, self._rng
+        for number in range(options.shape.size + options.spare_count):
+            self._later(rng.choice((0, 0, 2_000)), partial(self._start, world.create(number)))
+        if rng.random() < 0.7:
+            self._pass(2_000)
+            self._settle()
+        kinds = [kind for kind in options.faults if kind != "outage"]
+        for _ in range(options.fault_count if kinds else 0):
+            self._pass(rng.choice((0, 500, 1_500, 4_000, 10_000)))
+            world.write()
+            kind = rng.choice(kinds)
+            world.note(f"** {kind}")
+            getattr(self, "_shape_change" if kind == "shape" else f"_{kind}")()
+            world.checks.fault_at = world.now
+        while self._repairs:
+            self._pass(ROUND_MS)
+        if world.checks.person is not None:
+            self._pass(4 * world.timeout_ms)
+            self._declare()
+        if self._settle():
+            count = world.checks.step_count
+            self._pass(2 * world.timeout_ms)
+            if count != world.checks.step_count:
+                raise NotConverged("ends", "the steps go on after the cluster has its shape")
+
+    def _lose_a_zone(self) -> None:
+        """The story of a large cluster."""
+        world = self.world
+        for number in range(self._shape.size + self.options.spare_count):
+            world.start(world.create(number))
+        self._settle()
+        self._report("formed")
+        world.write()
+        zone = [node for node in world.nodes.values() if node.place.zone == "a"]
+        world.checks.fault_at = world.now
+        for node in zone:
+            world.stop(node, is_silent=True)
+        self._pass(4 * world.timeout_ms)
+        served = sum(len(node.myself.slots) for node in world.nodes.values() if node.is_up)
+        if served != len(world.all_slots):
+            raise Violation("spread", f"only {served} slots are served without one zone")
+        self._report("serves without a zone")
+        for node in zone:
+            world.start(node, moves=True)
+        self._settle()
+        self._report("recovered")
+
+    def _report(self, what: str) -> None:
+        world = self.world
+        self.outcome.details += (
+            f"{what} at {world.now // 1000} s; so far {world.checks.step_count} steps, "
+            f"{world.message_count} messages, {world.byte_count // 1_000_000} MB\n"
+        )
+
+    def _later(self, delay_ms: int, repair: Callable[[], None]) -> None:
+        self._repairs.append((self.world.now + delay_ms, repair))
+
+    def _pass(self, duration_ms: int) -> None:
+        world = self.world
+        for _ in range(duration_ms // ROUND_MS):
+            due = [repair for at, repair in self._repairs if at <= world.now]
+            self._repairs = [entry for entry in self._repairs if entry[0] > world.now]
+            for repair in due:
+                repair()
+            world.run(ROUND_MS)
+
+    def _settle(self) -> bool:
+        """Wait until the cluster has its shape; False if it rightly waits for a person."""
+        world = self.world
+        limit = world.now + _SETTLE_MS + _SETTLE_MS_PER_NODE * len(world.nodes)
+        stuck_rounds = 0
+        while world.now < limit:
+            self._pass(ROUND_MS)
+            is_done = world.is_in(State.DONE)
+            if is_done and self._has_declared_shape():
+                world.checks.check_result(self._shape)
+                return True
+            stuck_rounds = (stuck_rounds + 1) * world.is_in(State.BLOCKED, State.NEEDS_NODES)
+            if is_done or stuck_rounds * ROUND_MS > 3 * world.timeout_ms:
+                if self.options.is_durable and not is_done:
+                    return False
+                stuck_rounds = 0
+                self._help()
+        plans = {node.planner.plan.reason for node in world.nodes.values()}
+        raise NotConverged("ends", " | ".join(sorted(plans)))
+
+    def _has_declared_shape(self) -> bool:
+        declaration = self.world.nodes[0].declaration
+        return declaration is not None and declaration.shape == self._shape
+
+    def _help(self) -> None:
+        """Do what only a person can, if all that knew of the shape or of some slots are lost."""
+        world = self.world
+        if not self._has_declared_shape():
+            self._declare()
+        elif lost := world.nodes[0].unassigned():
+            if any(not node.data.is_disjoint(lost) for node in world.nodes.values()):
+                return
+            world.note("** clustrio cluster fix")
+            world.checks.may_move = world.checks.may_copy = True
+            next((n for n in world.nodes.values() if n.is_primary), world.nodes[0]).take(lost)
+
+    # ---- faults ----
+
+    def _duration(self) -> int:
+        if "outage" in self.options.faults and self._rng.random() < 0.4:
+            return self.options.replace_ms + self._rng.choice((0, 4_000, 10_000))
+        return self._rng.choice((0, 500, 2_000, 5_000, 9_000))
+
+    def _some(self, most: int) -> list[Node]:
+        nodes = [node for node in self.world.nodes.values() if node.is_up]
+        return self._rng.sample(nodes, min(len(nodes), self._rng.randint(1, max(1, most))))
+
+    def _start(self, node: Node) -> None:
+        if node.node_id in self.world.by_id and not node.is_up:
+            self.world.note(f"** {node.name} starts")
+            self.world.start(node, moves=self._rng.random() < 0.5)
+
+    def _take_down(self, node: Node, duration_ms: int, *, wipes: bool = False) -> None:
+        world = self.world
+        world.note(f"** {node.name} {'loses its disk' if wipes else 'goes down'}")
+        world.stop(node, is_silent=self._rng.random() < 0.5)
+        if wipes:
+            world.checks.may_copy = True
+            node = world.create(int(node.name.rpartition("-")[2]))
+        self._later(duration_ms, partial(self._start, node))
+
+    def _restart(self) -> None:
+        for node in self._some(2):
+            if self._rng.random() < 0.3:
+                node.is_stopping = True
+                self._pass(ROUND_MS)
+            self._take_down(node, self._duration())
+
+    def _wipe(self) -> None:
+        for node in self._some(3):
+            self._take_down(node, self._duration(), wipes=True)
+
+    def _all(self) -> None:
+        share = self._rng.choice((0, 0, 0.3, 0.8, 1))
+        for node in [node for node in self.world.nodes.values() if node.is_up]:
+            duration_ms = self._rng.choice((0, 1_000, 5_000))
+            self._take_down(node, duration_ms, wipes=self._rng.random() < share)
+
+    def _zone(self) -> None:
+        duration_ms = self._duration()
+        for first in self._some(1):
+            for node in list(self.world.nodes.values()):
+                if node.is_up and node.place.zone == first.place.zone:
+                    self._take_down(node, duration_ms)
+
+    def _partition(self) -> None:
+        cut_off = self._some(len(self.world.nodes) * 2 // 3)
+        self.world.note(f"** cut off: {' '.join(node.name for node in cut_off)}")
+        self.world.divide(cut_off)
+        self._later(self._duration(), partial(self.world.divide, []))
+
+    def _dns(self) -> None:
+        world, share = self.world, self._rng.choice((0, 0.5, 0.8, 1))
+        found = world.true_addresses()
+        world.wrong_addresses = [address for address in found if self._rng.random() < share]
+        self._later(self._duration() + 5_000, partial(setattr, world, "wrong_addresses", None))
+
+    def _stranger(self) -> None:
+        if self.world.stranger is None and self.world.is_in(State.DONE):
+            self.world.add_stranger()
+            self._pass(11_000)
+            self.world.stop(self.world.stranger or self.world.nodes[0])
+            self.world.stranger = None
+
+    def _declare(self) -> None:
+        world = self.world
+        for node in self._some(1):
+            if node.planner.declare(self._shape):
+                world.note(f"** the shape is {self._shape.shards}x{self._shape.replicas}")
+                world.checks.may_move = world.checks.may_copy = True
+                world.checks.person, world.checks.fault_at = None, world.now
+
+    def _shape_change(self) -> None:
+        world = self.world
+        self._shape = draw_shape(self._rng)
+        self._declare()
+        for number in range(len(world.nodes), self._shape.size):
+            start = partial(self._start, world.create(number))
+            self._later(self._rng.choice((0, 0, 3_000, 12_000)), start)
+        if not self._repairs and self._rng.random() < 0.5 and self._settle():
+            # The size of a new cluster is in the command line, so that many nodes stay.
+            for number in range(max(self._shape.size, self.options.shape.size), len(world.nodes)):
+                world.note(f"** cache-{number} is removed")
+                world.remove(number)
+            world.checks.may_copy = True
+
+    def _person(self) -> None:
+        world = self.world
+        owners = [node for node in world.nodes.values() if len(node.myself.slots) > 1]
+        if len(owners) > 1 and not self._repairs and world.is_in(State.DONE):
+            source, target = self._rng.sample(owners, 2)
+            slots = SlotSet.of(list(source.myself.slots)[::2])
+            source.planner.on_manual_change(world.now)
+            source.run(Step(Verb.MOVE, source.node_id, (target.node_id,), slots))
+            world.checks.person = (source, world.now)
+            world.checks.may_move = world.checks.may_copy = True
+
+    def _version(self) -> None:
+        world = self.world
+        if self._repairs or not world.is_in(State.DONE) or self.options.is_durable:
+            return
+        for node in [each for each in world.nodes.values() if not each.is_primary][:1]:
+            world.other_version_ids = set(world.by_id)
+            self._take_down(node, 0, wipes=True)
+            world.checks.fault_at = world.now
+            self._pass(ROUND_MS)
+            limit = world.now + 60_000
+            while next(each for each in world.nodes.values() if each.name == node.name).is_primary:
+                if world.now > limit:
+                    raise NotConverged("ends", "a rolling upgrade waits for ever")
+                self._pass(ROUND_MS)
+            world.other_version_ids = set()

@@ -1,0 +1,81 @@
+"""What a seed determines."""
+
+import random
+from collections.abc import Mapping
+from typing import Any, Final
+
+from attrs import evolve, frozen
+
+from .....slots.shape import Shape
+
+FAULTS: Final = {
+    "restart": "a node crashes or stops, and returns with its disk, often at a new address",
+    "wipe": "nodes lose their disks, and new ones take their names",
+    "all": "all nodes return at new addresses, some of them without their disks",
+    "zone": "a zone loses power",
+    "partition": "some nodes are cut off from the others",
+    "outage": "faults last longer than cluster-replace-after",
+    "dns": "the name has no addresses, old ones, or only some",
+    "stranger": "the name has the address of a node of another cluster",
+    "shape": "the shape changes, nodes are added, and spares are removed",
+    "person": "a client moves slots",
+    "version": "half of the nodes plan differently, until one has been replaced",
+}
+#: From this number of nodes on, a run forms a cluster, loses a zone and recovers.
+LARGE_NODES: Final = 30
+
+
+@frozen
+class Options:
+    """The settings of one run."""
+
+    seed: int
+    shape: Shape
+    spare_count: int
+    zone_count: int
+    faults: tuple[str, ...]
+    fault_count: int
+    has_aof: bool
+    is_durable: bool
+    copy_ms: int
+    #: How often a node falls behind with its messages.
+    late_percent: int
+    #: Fewer than in a server, for speed.
+    slot_count: int = 120
+    slots_per_step: int = 16
+    replace_ms: int = 18_000
+    is_large: bool = False
+    bug: str | None = None
+
+
+def draw_shape(rng: random.Random) -> Shape:
+    return Shape(rng.choice((1, 2, 3, 3, 3, 3, 4, 4, 5)), rng.choice((0, 1, 1, 1, 1, 2)))
+
+
+def draw(seed: int, node_count: int | None, fixed: Mapping[str, Any]) -> Options:
+    """The options of a seed, except for those that are `fixed`."""
+    rng = random.Random(f"options {seed}")
+    is_durable = rng.random() < 0.1
+    options = Options(
+        seed,
+        draw_shape(rng),
+        spare_count=rng.choice((0, 0, 0, 1, 2)),
+        zone_count=rng.choice((0, 2, 3, 3, 3)),
+        faults=tuple(kind for kind in FAULTS if rng.random() < 0.5),
+        fault_count=rng.randint(1, 5),
+        has_aof=is_durable or rng.random() < 0.3,
+        is_durable=is_durable,
+        copy_ms=rng.choice((0, 500, 500, 2_000)),
+        late_percent=rng.choice((0, 5, 20)),
+    )
+    if node_count is not None:
+        options = evolve(options, shape=Shape(node_count // 3, 2), spare_count=node_count % 3)
+    if node_count is not None and node_count >= LARGE_NODES:
+        options = evolve(
+            options,
+            **{"slot_count": 16_384, "slots_per_step": 256, "replace_ms": 300_000},
+            zone_count=3,
+            is_durable=False,
+            is_large=True,
+        )
+    return evolve(options, **fixed)

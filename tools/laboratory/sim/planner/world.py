@@ -1,0 +1,185 @@
+"""All nodes of a run, their name in the DNS, and the time, which passes in rounds."""
+
+import random
+from collections.abc import Callable
+from functools import lru_cache
+from typing import Final
+
+from .....gossip.limits import HEADER_BYTES
+from .....gossip.planner.core import Planner
+from .....gossip.planner.messages import Declaration, Message, Probe
+from .....gossip.planner.wire import encode
+from .....slots.address import Address
+from .....slots.plan_shape import View, next_step
+from .....slots.shape import Place, Plan, State, Verb
+from .....slots.slotset import SlotSet
+from .bus import Link
+from .checks import Checks
+from .node import Node
+from .swarm import Options
+
+ROUND_MS: Final = 500
+_STRANGERS: Final = Declaration(1, "stranger", "another cluster", None)
+
+
+class World:
+    """In each round, each node takes in its messages and ticks, in a random order."""
+
+    timeout_ms: Final = 3_000
+
+    def __init__(self, options: Options) -> None:
+        self.options = options
+        self.rng = random.Random(options.seed)
+        self.now = self.epoch = self.link_count = self.message_count = self.byte_count = 0
+        self.all_slots = SlotSet.of_ranges([(0, options.slot_count - 1)])
+        #: By number, in the order of their names; all that have a disk, also if they are down.
+        self.nodes: dict[int, Node] = {}
+        self.by_id: dict[str, Node] = {}
+        self.at: dict[Address, Node] = {}
+        self.links: dict[int, Link] = {}
+        self.probes: list[tuple[Node, Planner, Address, Probe]] = []
+        #: What the DNS answers instead of the truth.
+        self.wrong_addresses: list[Address] | None = None
+        #: A node of another cluster that the name leads to.
+        self.stranger: Node | None = None
+        #: The nodes that never come to a step of their own.
+        self.other_version_ids: set[str] = set()
+        self.forgotten_ids: set[str] = set()
+        self.lines: list[str] = []
+        self.checks = Checks(self)
+        self._places: list[Place] = []
+        self._address_count = 0
+        # The function is pure, so nodes with equal views can share its result.
+        self._decide = lru_cache(16)(next_step)
+
+    def note(self, text: str) -> None:
+        self.lines.append(f"{self.now:>8} {text}")
+
+    def is_on_time(self) -> bool:
+        return 100 * self.rng.random() >= self.options.late_percent
+
+    def count(self, message: Message, receiver_count: int) -> None:
+        self.message_count += receiver_count
+        if self.options.is_large:
+            self.byte_count += (HEADER_BYTES + len(encode(message))) * receiver_count
+
+    def decider(self, node: Node) -> Callable[[View], Plan]:
+        def decide(view: View) -> Plan:
+            plan = self._decide(view)
+            is_contrary = node.node_id in self.other_version_ids and plan.step is not None
+            if is_contrary and plan.step is not None and plan.step.verb is Verb.FOLLOW:
+                return Plan(State.WAITING, "this version would do something else")
+            return plan
+
+        return decide
+
+    # ---- nodes ----
+
+    def create(self, number: int) -> Node:
+        """A node with an empty disk, in the place of the one with that number."""
+        while len(self._places) <= number:
+            # As on Kubernetes: the zones take turns, but in any order.
+            zones = self.rng.sample("abc"[: self.options.zone_count], self.options.zone_count)
+            self._places += [Place(z, f"{z}{self.rng.randrange(2)}") for z in zones or [""]]
+        self.remove(number)
+        node_id = f"{self.rng.getrandbits(160):040x}"
+        node = Node(self, node_id, f"cache-{number}", self._places[number])
+        self.nodes[number] = self.by_id[node_id] = node
+        return node
+
+    def remove(self, number: int) -> None:
+        if (node := self.nodes.pop(number, None)) is not None:
+            self.stop(node)
+            del self.by_id[node.node_id]
+            self.at.pop(node.myself.address, None)
+
+    def start(self, node: Node, *, moves: bool = False) -> None:
+        address = node.myself.address
+        if moves or not address.host:
+            self.at.pop(address, None)
+            self._address_count += 1
+            address = Address(f"10.0.0.{self._address_count}", 16_379)
+        self.at[address] = node
+        node.start(address)
+
+    def stop(self, node: Node, *, is_silent: bool = False) -> None:
+        node.is_up = False
+        for link in list(node.outbound.values()):
+            node.cut(link, 0)
+        for link in list(node.inbound.values()):
+            link.opener.cut(link, self.timeout_ms // 2 if is_silent else 0)
+
+    def divide(self, cut_off: list[Node]) -> None:
+        """Begin a partition, or end it if no nodes are given."""
+        for node in self.nodes.values():
+            node.side = int(node in cut_off)
+        for link in list(self.links.values()):
+            if link.opener.side != link.acceptor.side:
+                link.opener.cut(link, self.timeout_ms // 2)
+
+    def add_stranger(self) -> None:
+        node = self.stranger = Node(self, "s" * 40, "other-0", Place())
+        node.declaration = _STRANGERS
+        self.by_id[node.node_id] = node
+        self.start(node)
+
+    def true_addresses(self) -> list[Address]:
+        return [node.myself.address for node in self.nodes.values() if node.myself.address.host]
+
+    def resolve(self) -> list[Address]:
+        if self.wrong_addresses is not None:
+            return self.wrong_addresses
+        found = self.true_addresses()
+        # To a blank node, the wrong cluster looks like any other. Only a secret tells them apart.
+        is_safe = all(node.declaration is not None for node in self.nodes.values())
+        return [*found, self.stranger.myself.address] if self.stranger and is_safe else found
+
+    # ---- time ----
+
+    def run(self, duration_ms: int) -> None:
+        for _ in range(duration_ms // ROUND_MS):
+            self.now += ROUND_MS
+            nodes = [node for node in self.nodes.values() if node.is_up]
+            self.rng.shuffle(nodes)
+            for node in nodes:
+                node.tick()
+                if self.probes:
+                    self._answer_probes()
+            self.checks.on_round()
+
+    def _answer_probes(self) -> None:
+        probes, self.probes = self.probes, []
+        for entry in probes:
+            node, planner, address, probe = entry
+            other = self.at.get(address)
+            if other is None or node.planner is not planner or not node.reaches(other):
+                continue
+            if not self.is_on_time():
+                self.probes.append(entry)
+                continue
+            self.count(probe, 2)
+            identity = other.planner.on_probe(node.node_id, node.myself.address, probe, self.now)
+            if identity is not None:
+                planner.search.on_identity(other.node_id, address, identity, self.now)
+
+    def write(self) -> None:
+        """Clients put keys into all slots that are served."""
+        for node in self.nodes.values():
+            if node.is_up and node.myself.slots and node.myself.slots == self.slots_of(node):
+                node.data |= node.myself.slots
+
+    def slots_of(self, node: Node) -> SlotSet:
+        """The slots of a node that no other has claimed with a greater epoch."""
+        slots = node.myself.slots
+        for other in self.nodes.values():
+            if other.myself.epoch > node.myself.epoch:
+                slots -= other.myself.slots
+        return slots
+
+    def is_in(self, *states: State) -> bool:
+        """Whether all nodes are up and linked, and agree on the shape and on such a state."""
+        nodes = self.nodes.values()
+        if not all(node.is_up and node.planner.plan.state in states for node in nodes):
+            return False
+        is_linked = all(len(node.outbound.keys() - node.lost_at.keys()) == len(nodes) - 1 for node in nodes)
+        return is_linked and len({node.declaration for node in nodes}) == 1
