@@ -14,6 +14,7 @@ from . import (
     manual_failover,
     open_slots,
     outputs,
+    planning,
     reasons,
     slot_handover,
 )
@@ -41,7 +42,7 @@ def run_command(turn: GossipTurn, request: commands.Request) -> commands.Answer:
 
 def _meet(turn: GossipTurn, request: commands.MeetNode) -> commands.Answer:
     ports = (request.port, 0, request.cport)
-    refusal = maybe_handshake(turn, request.ip, ports)
+    refusal = maybe_handshake(turn, request.ip, ports, request.expected_id)
     if refusal is reasons.HandshakeRefusal.BAD_ADDRESS:
         return commands.Refused(f"Invalid node address specified: {request.ip}:{request.port}")
     if refusal is reasons.HandshakeRefusal.TOO_MANY:
@@ -388,6 +389,9 @@ _RUN: Final[dict[type, Callable[..., commands.Answer]]] = {
     commands.CountFailureReports: _count_failure_reports,
     commands.PublishToNodes: _publish,
     commands.SendShardMessage: durable_shard.send_message,
+    commands.ProbeAddress: planning.probe,
+    commands.SendPlanMessage: planning.send,
+    commands.LearnSilent: planning.learn_silent,
     commands.LeadShard: durable_shard.lead,
     commands.FollowShard: durable_shard.follow,
     commands.DropPacketTypes: _drop_packet_types,

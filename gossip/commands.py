@@ -20,6 +20,8 @@ class MeetNode:
     ip: str
     port: int
     cport: int
+    #: If it is given, no other node at that address is met.
+    expected_id: NodeId | None = None
 
 
 @frozen
@@ -138,6 +140,36 @@ class SendShardMessage:
 
 
 @frozen
+class ProbeAddress:
+    """Send a `PlanMessage` to any node at this address, over a link of its own."""
+
+    ip: str
+    cport: int
+    text: bytes
+
+
+@frozen
+class SendPlanMessage:
+    """Send a `PlanMessage` over those of these links that still exist."""
+
+    link_ids: tuple[int, ...]
+    text: bytes
+
+
+@frozen
+class LearnSilent:
+    """Take in what another member knows about a node that does not answer."""
+
+    node_id: NodeId
+    name: str
+    #: Its own id, if it is a primary.
+    primary_id: NodeId
+    config_epoch: int
+    #: A set of slots, as in `state`.
+    slots: int
+
+
+@frozen
 class LeadShard:
     """At the winner of an election in a durable shard: take its slots from any owner."""
 
@@ -245,6 +277,9 @@ Request: TypeAlias = (
     | CountFailureReports
     | PublishToNodes
     | SendShardMessage
+    | ProbeAddress
+    | SendPlanMessage
+    | LearnSilent
     | LeadShard
     | FollowShard
     | DropPacketTypes

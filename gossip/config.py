@@ -45,6 +45,8 @@ class Config:
     suspect_on_refusal: bool = True
     #: Whether the others are to wait for the whole timeout even so, if it is this node.
     prefers_restart: bool = False
+    #: Whether this node has `cluster-join`; without it, the messages of planners are ignored.
+    has_planner: bool = False
     #: The longest time between two pings to the same node; 0 chooses it automatically.
     ping_interval_ms: int = 0
 

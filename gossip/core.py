@@ -26,6 +26,7 @@ from . import (
     manual_failover,
     messages,
     outputs,
+    planning,
     reasons,
     refusal,
     replica_migration,
@@ -231,6 +232,11 @@ def _on_message(turn: GossipTurn, event: inputs.MessageReceived) -> None:
         if turn.state.closes_on_drop:
             turn.close_link(link, reasons.LinkLoss.KILLED)
         return
+    if isinstance(message, messages.PlanMessage) and turn.config.has_planner:
+        planning.on_message(turn, link, message)
+        return
+    if link.probe is not None:
+        return
     link.data_at = turn.now
     message = epochs.believed(turn, message)
     header = message.header
@@ -365,6 +371,7 @@ _ON_MESSAGE: Final[dict[type, _Handler]] = {
     messages.MfStart: _on_mfstart,
     messages.Update: _on_update,
     messages.ShardMessage: _on_shard_message,
+    messages.PlanMessage: _on_ignored,
     messages.Ignored: _on_ignored,
 }
 

@@ -15,7 +15,7 @@
 from typing import Final
 
 from . import inputs, reasons
-from .messages import NodeFlag
+from .messages import NodeFlag, PlanMessage
 from .packets import send_ping
 from .state import Link, Node
 from .turn import GossipTurn
@@ -41,6 +41,8 @@ def on_accepted(turn: GossipTurn, event: inputs.LinkAccepted) -> None:
 def on_established(turn: GossipTurn, event: inputs.LinkEstablished) -> None:
     """Ping a node as soon as the link is up; a silent link would be replaced."""
     link = turn.state.links.get(event.link_id)
+    if link is not None and link.probe is not None:
+        turn.send_on(link, PlanMessage(turn.header(), link.probe.text))
     if link is None or link.node is None:
         return
     link.is_up, link.local_ip, link.created_at = True, event.local_ip, turn.now

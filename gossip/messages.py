@@ -306,6 +306,14 @@ class MfStart:
 
 
 @frozen
+class PlanMessage:
+    """A message between the planners of `cluster-join`, in the same form as `ShardMessage`."""
+
+    header: Header
+    text: bytes
+
+
+@frozen
 class ShardMessage:
     """A message about a durable shard, only between Clustrio nodes (see `durable.wire`).
 
@@ -335,6 +343,7 @@ Message: TypeAlias = (
     | FailoverAuthAck
     | Update
     | MfStart
+    | PlanMessage
     | ShardMessage
     | Ignored
 )
@@ -356,5 +365,6 @@ _TYPE_OF_CLASS: Final[dict[type, int]] = {
     FailoverAuthAck: MessageType.FAILOVER_AUTH_ACK.value,
     Update: MessageType.UPDATE.value,
     MfStart: MessageType.MFSTART.value,
+    PlanMessage: MessageType.MODULE.value,
     ShardMessage: MessageType.MODULE.value,
 }

@@ -110,7 +110,7 @@ class StoredCluster:
     importing_from: tuple[tuple[int, NodeId], ...] = ()
     #: Slots that their owner has stopped claiming, but that no other node has claimed yet.
     not_claimed: bytes = field(default=NO_SLOTS, repr=slots_repr)
-    #: Names and values that only durable shards use.
+    #: Names and values that only durable shards and the planner use.
     notes: tuple[tuple[str, str], ...] = ()
 
     @property
@@ -148,7 +148,7 @@ _SLOT_RANGE: Final = re.compile(r"([0-9]{1,5})(?:-([0-9]{1,5}))?")
 
 #: Variables that only Clustrio uses; Redis skips them.
 _NOT_CLAIMED: Final = "not-claimed"
-_NOTE: Final = re.compile(r"durable-[!-~]{1,512}")
+_NOTE: Final = re.compile(r"(?:durable|planner)-[!-~]{1,512}")
 _NOTE_VALUE: Final = re.compile(r"[!-~]+")
 _SHARD_ID_AUX: Final = "shard-id"
 _NODENAME_AUX: Final = "nodename"
@@ -184,6 +184,14 @@ def encode_nodes_conf(
         f"vars currentEpoch {cluster.current_epoch} lastVoteEpoch {cluster.last_vote_epoch}"
     )
     return ("\n".join(lines) + "\n").encode("ascii")
+
+
+def is_node_id(text: str) -> bool:
+    return _NODE_ID.fullmatch(text) is not None
+
+
+def is_stored_name(text: str) -> bool:
+    return _STORED_NAME.fullmatch(text) is not None
 
 
 def flags_text(flags: int) -> str:

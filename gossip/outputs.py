@@ -105,6 +105,20 @@ class DeliverShardMessage:
 
 
 @frozen
+class DeliverPlanMessage:
+    """Another node has sent a `PlanMessage`."""
+
+    sender: NodeId
+    link_id: inputs.LinkId
+    #: If so, the sender may be any program.
+    is_inbound: bool
+    #: Where the sender listens; empty on the link that this node has opened to that member.
+    ip: str
+    cport: int
+    text: bytes
+
+
+@frozen
 class Renamed:
     """This node has a new id, after CLUSTER RESET HARD."""
 
@@ -123,6 +137,7 @@ Change: TypeAlias = (
     | UnpauseWrites
     | DeliverPublish
     | DeliverShardMessage
+    | DeliverPlanMessage
     | Renamed
 )
 

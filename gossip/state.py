@@ -17,6 +17,7 @@ from typing import Final
 from attrs import Factory, define, field
 
 from ..slots.randomness import Generator
+from .commands import ProbeAddress
 from .electorate import shard_or_owners
 from .hearsay import LARGE_FROM, Hearsay
 from .inputs import LinkId
@@ -77,6 +78,8 @@ class Link:
     #: The node at the other end; None until the peer of an inbound link proves to be a member.
     node: "Node | None" = None
     invited_at: int | None = None  # When this node last sent a MEET.
+    #: What an outbound link without a node is for; see `planning`.
+    probe: ProbeAddress | None = None
 
 
 @define(eq=False)
@@ -250,7 +253,7 @@ class ClusterState:
     #: On a replica, the slots that its primary is moving to other nodes.
     primary_migrating_to: dict[int, NodeId] = Factory(dict)
     primary_importing_from: dict[int, NodeId] = Factory(dict)
-    #: What this node must not forget about durable shards, as names and values.
+    #: What this node must not forget about durable shards and its shape, as names and values.
     notes: dict[str, str] = Factory(dict)
     #: The members of its durable shard, which it doesn't forget just because another node has.
     shard_member_ids: tuple[NodeId, ...] = ()

@@ -37,6 +37,7 @@ from .messages import (
     MessageType,
     MfStart,
     Ping,
+    PlanMessage,
     Pong,
     Publish,
     Reason,
@@ -54,6 +55,7 @@ _NO_NODE: Final = bytes(limits.NODE_ID_CHARS)
 #: Shard messages are addressed to this module id. Real modules use the hash of their name.
 _MODULE_ID: Final = int.from_bytes(b"clustrio", "big")
 _SHARD_MESSAGE_TYPE: Final = 1
+_PLAN_MESSAGE_TYPE: Final = 2
 
 
 def _layout(size_bytes: int, *fields: tuple[str, str, int]) -> struct.Struct:
@@ -166,6 +168,8 @@ def _encode_body(message: Message) -> bytes:
             )
         case ShardMessage():
             return _MODULE.pack(_MODULE_ID, len(message.text), _SHARD_MESSAGE_TYPE) + message.text
+        case PlanMessage():
+            return _MODULE.pack(_MODULE_ID, len(message.text), _PLAN_MESSAGE_TYPE) + message.text
         case Ignored():
             return message.body
         case FailoverAuthRequest() | FailoverAuthAck() | MfStart():
@@ -376,11 +380,13 @@ def _decode_mfstart(header: Header, frame: bytes) -> MfStart:
     return MfStart(header)
 
 
-def _decode_module(header: Header, frame: bytes) -> ShardMessage | Ignored:
+def _decode_module(header: Header, frame: bytes) -> ShardMessage | PlanMessage | Ignored:
     message = _ignored_module(header, frame, limits.HEADER_BYTES)
     module_id, _length, type_number = _MODULE.unpack_from(message.body)
     if (module_id, type_number) == (_MODULE_ID, _SHARD_MESSAGE_TYPE):
         return ShardMessage(header, message.body[_MODULE.size :])
+    if (module_id, type_number) == (_MODULE_ID, _PLAN_MESSAGE_TYPE):
+        return PlanMessage(header, message.body[_MODULE.size :])
     return message
 
 

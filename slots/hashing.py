@@ -11,6 +11,9 @@ from itertools import repeat
 from typing import Final
 
 SLOT_COUNT: Final = 16384
+#: The limits of a declared shape.
+SHARDS_MAX: Final = 1_000
+REPLICAS_MAX: Final = 15
 _MASK: Final = SLOT_COUNT - 1
 #: Looking for a number is five times as fast as looking for a bytes object.
 _BRACE: Final = ord("{")

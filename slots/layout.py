@@ -45,7 +45,8 @@ def is_replaced(node: Member, names_up: set[str]) -> bool:
 
 
 def is_overdue(node: Member, has_majority: bool) -> bool:
-    return node.presence is Presence.OVERDUE and has_majority
+    # No proof can ever come for a node that died before it told anyone its name.
+    return node.presence is Presence.OVERDUE and (has_majority or not (node.name or node.slots))
 
 
 class Layout:

@@ -28,7 +28,7 @@ from .plan_rebalance import plan_rebalance
 from .shape import Member, Plan, Presence, Shape, State, Step, Verb
 from .slotset import SlotSet
 
-#: So that a change of mind takes effect soon. Slots without keys move all at once.
+#: So that a change of mind takes effect soon. The slots of a node with few keys move all at once.
 SLOTS_PER_STEP: Final = 256
 _NAMES_SHOWN: Final = 3
 
@@ -126,7 +126,8 @@ def _maybe_doubt(layout: Layout) -> Plan | None:
         if node.presence is Presence.UNKNOWN or (node.presence is Presence.AWAY and not node.name)
     ]
     if unknown:
-        return Plan(State.WAITING, f"no status from {_listed(unknown)}; all need cluster-join")
+        text = f"no status from {_listed(unknown)}"
+        return Plan(State.WAITING, f"{text}; they may lack cluster-join, or not know this node yet")
     counts = Counter(node.name for node in layout.present)
     twins = [node for node in layout.present if node.is_up and counts[node.name] > 1]
     if twins:
@@ -270,7 +271,9 @@ def _fill(layout: Layout) -> _Options:
             continue
         if is_urgent not in free:
             active = filter(layout.is_active, layout.present)
-            free[is_urgent] = [each for each in active if _is_free(layout, each, is_urgent=is_urgent)]
+            free[is_urgent] = [
+                each for each in active if _is_free(layout, each, is_urgent=is_urgent)
+            ]
         able = [node for node in free[is_urgent] if node.primary_id != primary.node_id]
         for node in _best_first(layout, shard, able):
             parties = [primary, *_left_primary(layout, node)]
@@ -427,7 +430,7 @@ def _move(layout: Layout, view: View, moves: Sequence[Move], why: str) -> Plan:
     source, target = layout.by_id[moves[0].source_id], layout.by_id[moves[0].target_id]
     pair = source.node_id, target.node_id
     wanted = (move.slot for move in moves if (move.source_id, move.target_id) == pair)
-    slots = SlotSet.of(islice(wanted, view.slots_per_step if source.facts.has_keys else None))
+    slots = SlotSet.of(islice(wanted, view.slots_per_step if source.facts.is_large else None))
     step = Step(Verb.MOVE, source.node_id, pair[1:], slots, pair[1:])
     reason = f"{source.label} moves {len(slots)} slots to {target.label}, because {why}"
     return Plan(State.WORKING, reason, step)
@@ -470,7 +473,7 @@ def _warnings(layout: Layout) -> tuple[str, ...]:
     if exposed:
         found.append(f"all copies are in one zone or on one machine: {_listed(exposed)}")
     domain, most = Counter(_domain(shard.primary) for shard in layout.kept).most_common(1)[0]
-    if 2 * most >= len(layout.kept):
+    if 2 * most >= len(layout.kept) and not layout.is_durable:
         text = f"{most} of {len(layout.kept)} primaries are in {domain or 'one place'}"
         found.append(f"{text}, so no replica can be elected if that fails")
     return tuple(found)

@@ -5,10 +5,9 @@ from enum import Enum, IntEnum
 from functools import lru_cache
 from typing import Final, NamedTuple
 
+from .hashing import REPLICAS_MAX, SHARDS_MAX
 from .slotset import SlotSet
 
-SHARDS_MAX: Final = 1_000
-REPLICAS_MAX: Final = 15
 #: More than all pairs of a shard can score by their machines.
 _SAME_ZONE_SCORE: Final = 1_000
 _NUMBER: Final = re.compile(r"([0-9]+)")
@@ -103,6 +102,8 @@ class Facts(NamedTuple):
     has_keys: bool = False
     #: Whether slots or roles are changing at this node.
     is_busy: bool = False
+    #: Whether it has so many keys that moving them takes a while.
+    is_large: bool = False
     has_open_slots: bool = False
     #: Whether a client has recently changed slots, roles or members at this node.
     is_manual: bool = False

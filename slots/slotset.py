@@ -61,6 +61,11 @@ class SlotSet:
         """The set in a text like `0-5460 5462`; ValueError for anything else."""
         return cls.of_ranges(map(_parsed_range, text.split()))
 
+    @property
+    def mask(self) -> int:
+        """The integer; `SlotSet(mask)` is the way back."""
+        return self._mask
+
     def text(self) -> str:
         """The text of nodes.conf; the empty set is the empty text."""
         return " ".join(

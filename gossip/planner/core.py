@@ -329,7 +329,9 @@ class Planner:
 
     def _silent_nodes(self) -> tuple[SilentNode, ...]:
         peers = map(self._peers.__getitem__, sorted(self._silent_since))
-        return tuple(SilentNode(p.node_id, p.name, p.primary_id, p.config_epoch, p.slots) for p in peers)
+        return tuple(
+            SilentNode(p.node_id, p.name, p.primary_id, p.config_epoch, p.slots) for p in peers
+        )
 
     # ---- steps ----
 

@@ -83,7 +83,11 @@ class Host(Protocol):
         """Send a probe over a new connection, and pass the answer to `Search.on_identity`."""
 
     def meet(self, address: Address, node_id: NodeId) -> None:
-        """CLUSTER MEET, but only if that node is still at the address."""
+        """CLUSTER MEET, but only if that node is still at the address.
+
+        A node that has just been forgotten must wait for the end of its ban. Otherwise, the nodes
+        would meet it and tell each other to forget it, by turns.
+        """
 
     def send(self, link_ids: Sequence[LinkId], message: Message) -> None: ...
 

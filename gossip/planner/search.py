@@ -117,7 +117,7 @@ class Search:
         """Meet the nodes of this cluster, except at the addresses from which it has a status."""
         # A member that answers, but sends no status, may have forgotten this node.
         linked = [peer.address for peer in peers.values() if peer.link_id is not None]
-        wanted = [each for each in self._addresses(now, linked) if each not in heard]
+        wanted = [each for each in self._addresses(now, linked, pause_ms) if each not in heard]
         self._probe(wanted, pause_ms, now)
         for address, answer in self._answers.items():
             peer = peers.get(answer.node_id)
@@ -139,7 +139,7 @@ class Search:
 
     def look_for_cluster(self, now: int) -> Declaration | Plan:
         """The cluster that this node has joined or founded, or why there is none yet."""
-        addresses = self._addresses(now, ())
+        addresses = self._addresses(now, (), EAGER_MS)
         self._probe(addresses, EAGER_MS, now)
         named = [address for address in self._named if address not in self._own]
         silent = unanswered(named, self._answers)
@@ -172,7 +172,10 @@ class Search:
         if silent := unanswered(addresses, answers):
             text = f"no answer from {_text(silent[0])}"
             return Plan(State.WAITING, f"{text}; a new cluster needs one from every address")
-        names = [own_name, *{each.node_id: each.identity.name for each in answers.values()}.values()]
+        names = [
+            own_name,
+            *{each.node_id: each.identity.name for each in answers.values()}.values(),
+        ]
         if len(set(names)) < len(names):
             twice = next(name for name in names if names.count(name) > 1)
             text = f"two nodes have the name {twice}"
@@ -206,16 +209,16 @@ class Search:
 
     # ---- both ----
 
-    def _addresses(self, now: int, others: Collection[Address]) -> list[Address]:
+    def _addresses(self, now: int, others: Collection[Address], pause_ms: int) -> list[Address]:
+        if self._looked_up_at is None or now - self._looked_up_at >= pause_ms:
+            self._looked_up_at = now
+            self._host.look_up()
         self._callers = {each: until for each, until in self._callers.items() if until > now}
         found = {**self._named, **self._callers, **dict.fromkeys(others)}
         return [address for address in found if address not in self._own]
 
     def _probe(self, addresses: list[Address], pause_ms: int, now: int) -> None:
         """Probe those that are due, and forget all about other addresses."""
-        if self._looked_up_at is None or now - self._looked_up_at >= pause_ms:
-            self._looked_up_at = now
-            self._host.look_up()
         probed = self._probed_at
         self._probed_at = probed = {each: probed[each] for each in addresses if each in probed}
         # An answer counts until a later probe has had its time.

@@ -22,6 +22,7 @@ from ...gossip.outputs import (
     Change,
     ClusterStateChanged,
     DeleteKeys,
+    DeliverPlanMessage,
     DeliverPublish,
     DeliverShardMessage,
     FlushData,
@@ -53,7 +54,7 @@ from . import log as cluster_log
 from .clients import ClusterClients
 from .open_slots import OpenSlotSender
 from .options import DIRECTIVES, bus_port, gossip_config
-from .ports import ClusterListener, ClusterRuntime
+from .ports import ClusterListener, ClusterRuntime, Planning
 from .routing import Routing
 from .trimming import SlotTrimmer
 
@@ -106,6 +107,8 @@ class Cluster:
         self.marks = OpenSlotSender(kernel, replication, self.view.table)
         #: Notified of moved slots and of a new role.
         self.listeners: list[ClusterListener] = []
+        #: None without `cluster-join`.
+        self.planning: Planning | None = None
         self.routing = Routing(kernel, self.core, self.view)
         #: Called with each event of the gossip core, before the packets that belong to it.
         self.on_event: Callable[[Event], None] | None = None
@@ -213,6 +216,8 @@ class Cluster:
         self._carry_out(self.core.tick(now_ms))
         if self._foreign_keys_due_ms is not None:
             self._drop_foreign_keys()
+        if self.planning is not None:
+            self.planning.tick()
 
     def keep_alive(self, elapsed_ms: int) -> None:
         """During a long command: tell other nodes in time that this one is alive.
@@ -253,7 +258,7 @@ class Cluster:
         return answer
 
     def save_notes(self) -> None:
-        """Write what this node must not forget about durable shards, and sync it."""
+        """Write what this node must not forget about durable shards or its shape, and sync it."""
         self._runtime.save(self.core.stored(), must_sync=True)
 
     def publish(self, channel: bytes, message: bytes) -> None:
@@ -312,6 +317,8 @@ class Cluster:
                 self._clients.deliver(channel, message, sharded)
             case DeliverShardMessage(sender, text):
                 self.shard.bus.receive(sender, text)
+            case DeliverPlanMessage() if self.planning is not None:
+                self.planning.receive(change)
             case Renamed(node_id):
                 self._on_renamed(node_id)
 

@@ -1,5 +1,6 @@
 """Derives the options of the gossip core from the node's directives."""
 
+import re
 from typing import Final
 
 from ...gossip.config import Config as GossipConfig
@@ -50,7 +51,8 @@ def gossip_config(config: Config, listening_port: int) -> GossipConfig:
         node_timeout_ms=config.cluster_node_timeout,
         announce_ip=config.cluster_announce_ip or "",
         hostname=config.cluster_announce_hostname or "",
-        human_nodename=config.cluster_announce_human_nodename or "",
+        human_nodename=node_name(config),
+        has_planner=bool(config.cluster_join),
         replica_validity_factor=config.cluster_replica_validity_factor,
         replica_ping_period_s=config.repl_ping_replica_period,
         replica_no_failover=config.cluster_replica_no_failover,
@@ -63,6 +65,14 @@ def gossip_config(config: Config, listening_port: int) -> GossipConfig:
         suspect_on_refusal=config.cluster_suspect_on_refusal != "no",
         prefers_restart=_prefers_restart(config),
     )
+
+
+def node_name(config: Config) -> str:
+    """With `cluster-join`, each node needs a name that outlasts its disk and its address."""
+    if config.cluster_announce_human_nodename or not config.cluster_join:
+        return config.cluster_announce_human_nodename or ""
+    host = re.sub(r"[^A-Za-z0-9._-]", "-", config.host_name)[:200]
+    return f"{host}/{config.port or config.tls_port}"
 
 
 def _prefers_restart(config: Config) -> bool:

@@ -1,11 +1,12 @@
-"""The interfaces that `Cluster` calls: the runtime, and listeners."""
+"""The interfaces that `Cluster` calls: the runtime, listeners, and the planner."""
 
 from collections.abc import Callable, Sequence
 from typing import Protocol
 
+from ...gossip.commands import Request
 from ...gossip.messages import NodeId
 from ...gossip.nodes_conf import StoredCluster
-from ...gossip.outputs import LinkOrder, Send
+from ...gossip.outputs import DeliverPlanMessage, LinkOrder, Send
 
 
 class ClusterRuntime(Protocol):
@@ -44,3 +45,27 @@ class ClusterListener(Protocol):
 
     def on_demoted(self) -> None:
         """The node has become a replica."""
+
+
+class Planning(Protocol):
+    """The planner of a node with `cluster-join` (`node/planning`)."""
+
+    @property
+    def is_idle_spare(self) -> bool:
+        """Whether the shape has no use for this node, and it holds nothing."""
+
+    def tick(self) -> None: ...
+
+    def receive(self, delivery: DeliverPlanMessage) -> None: ...
+
+    def on_manual_change(self, request: Request | None) -> None:
+        """A client's request has been carried out; None stands for a move of slots."""
+
+    def declare(self, numbers: tuple[int, int] | None) -> None:
+        """Set the numbers of shards and replicas, or turn planning off; raises CommandError."""
+
+    def shape_fields(self) -> dict[str, object]: ...
+
+    def plan_fields(self) -> dict[str, object]: ...
+
+    def info_fields(self) -> list[tuple[str, int | str]]: ...

@@ -4,7 +4,7 @@ from typing import Final
 
 from ...gossip.commands import Done, Refused, Request
 from ..cluster.cluster import Cluster
-from ..dispatch.session import Session
+from ..dispatch.session import ClientKind, Session
 from ..errors import CommandError
 from ..resp.encoder import OK, integer, simple
 
@@ -19,6 +19,8 @@ def carry_out(session: Session, request: Request, cluster: Cluster) -> bytes:
     answer = cluster.command(request)
     if isinstance(answer, Refused):
         raise CommandError(b"ERR " + answer.text.encode())
+    if cluster.planning is not None and session.kind is not ClientKind.MASTER:
+        cluster.planning.on_manual_change(request)
     value = answer.value if isinstance(answer, Done) else None
     if value is None:
         return OK

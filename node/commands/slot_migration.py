@@ -63,9 +63,7 @@ def migrate_slots(
 ) -> bytes:
     """Starts to move slots of this node, with their keys, to other nodes."""
     migration = slot_migration
-    migration.check_startable()
-    if cluster.shard.is_on and not cluster.shard.may_serve():
-        raise CommandError(b"ERR The durable shard of this node has no majority")
+    migration.check_exportable()
     moves: list[tuple[Ranges, str]] = []
     seen: set[int] = set()
     place = 2
@@ -79,6 +77,8 @@ def migrate_slots(
         moves.append((ranges, _target(cluster, args[place + 1])))
         place += 2
     migration.start(moves)
+    if cluster.planning is not None:
+        cluster.planning.on_manual_change(None)
     return OK
 
 

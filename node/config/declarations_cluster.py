@@ -6,6 +6,7 @@ import re
 from typing import Final
 
 from ...gossip import limits
+from ...slots.hashing import REPLICAS_MAX, SHARDS_MAX
 from .directive import Declarations, Directive, Trait
 from .kinds import (
     LONG_MAX,
@@ -18,7 +19,7 @@ from .kinds import (
     memory,
     string,
 )
-from .special_kinds import ReplicaOfKind, SecretsKind
+from .special_kinds import ReplicaOfKind, SecretsKind, SeedsKind
 
 _IMMUTABLE: Final = Trait.IMMUTABLE
 _BACKLOG_MIN_BYTES: Final = 16 * 1024
@@ -27,6 +28,14 @@ _HOSTNAME: Final = re.compile(r"[A-Za-z0-9.-]*")
 _NODE_NAME: Final = re.compile(f"[{re.escape(limits.STORED_NAME_ALPHABET.decode())}]*")
 _ADDRESS_MAX: Final = limits.IP_FIELD_BYTES - 1
 _ADDRESS: Final = re.compile(f"[{re.escape(limits.IP_ALPHABET.decode())}]{{0,{_ADDRESS_MAX}}}")
+#: The defaults that `cluster-join` changes.
+JOIN_DEFAULTS: Final = {
+    "cluster-enabled": "yes",
+    "cluster-allow-replica-migration": "no",
+    "maxmemory": "auto",
+    "repl-diskless-sync-delay": "0",
+    "shutdown-on-sigterm": "failover",
+}
 _WHO_MAY: Final = ("no", "yes", "local")
 
 
@@ -280,6 +289,40 @@ class ClusterDirectives(Declarations):
         "With cluster-durable, let the primary answer reads alone while no other node can be "
         "elected. `no` asks a majority each time; use it if clocks may run 10 % too slow. (Not "
         "available in Redis.)",
+    )
+    cluster_join = Directive(
+        SeedsKind(),
+        (),
+        "Names or addresses of the nodes, with which they form a cluster by themselves, repair it "
+        "and keep its shape. This changes the defaults of cluster-enabled, maxmemory, "
+        "shutdown-on-sigterm, repl-diskless-sync-delay and cluster-allow-replica-migration. (Not "
+        "available in Redis.)",
+        _IMMUTABLE | Trait.NOT_IN_REDIS,
+    )
+    cluster_shards = integer(
+        3,
+        "With cluster-join, the number of shards of a new cluster; CLUSTER SHAPE changes it later. "
+        "(Not available in Redis.)",
+        minimum=1,
+        maximum=SHARDS_MAX,
+    )
+    cluster_replicas = integer(
+        1,
+        "With cluster-join, the number of replicas in each shard of a new cluster. (Not available "
+        "in Redis.)",
+        maximum=REPLICAS_MAX,
+    )
+    cluster_machine = string(
+        "",
+        "With cluster-join, the machine on which this node runs; the default is the host name. "
+        "Copies are kept in different zones, or else on different machines. (Not available in "
+        "Redis.)",
+    )
+    cluster_replace_after = integer(
+        300,
+        "With cluster-join, the seconds for which a silent node keeps its place, unless a new node "
+        "has its name. (Not available in Redis.)",
+        minimum=1,
     )
     cluster_secret = Directive(
         SecretsKind(),

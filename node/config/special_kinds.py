@@ -10,11 +10,15 @@ from typing import Final
 from attrs import astuple, evolve, frozen
 
 from .directive import Kind, RefusedError, RewriteLine
-from .kinds import StringKind, maybe_lenient_integer, maybe_memory, memory_text
+from .kinds import PORT_MAX, StringKind, maybe_lenient_integer, maybe_memory, memory_text
 from .syntax import represent
 
 BIND_ADDRESSES_MAX: Final = 16
 
+_SEED: Final = re.compile(
+    r"(?P<host>[A-Za-z0-9_.-]{1,253}|\[[0-9A-Fa-f:.]{2,45}\])"
+    r"(?::(?P<port>[0-9]{1,5})(?:@(?P<bus_port>[0-9]{1,5}))?)?"
+)
 _EVENT_LETTERS: Final = "Ag$lshzxeKEtmdnocaSTIV"
 _EVENT_CLASSES: Final = "g$lshzxetda"
 #: Classes that `A` does not contain.
@@ -171,6 +175,45 @@ class BindKind(Kind[tuple[str, ...]]):
         if value == default:
             return []
         return [RewriteLine(self.text(value) or '""', forced=True)]
+
+
+@frozen
+class Seed:
+    """A word of `cluster-join`."""
+
+    text: str
+    host: str
+    #: 0 stands for that of this node.
+    bus_port: int
+
+
+class SeedsKind(Kind[tuple[Seed, ...]]):
+    """Names or addresses of other nodes; ports are written as in CLUSTER NODES."""
+
+    takes_many_words = True
+    hint = "HOST, HOST:PORT or HOST:PORT@BUS-PORT; an IPv6 address stands in brackets"
+
+    def parse(self, words: Sequence[str], current: tuple[Seed, ...]) -> tuple[Seed, ...]:
+        """Without a port, the others have that of this node."""
+        seeds = []
+        for word in filter(None, words):
+            found = _SEED.fullmatch(word)
+            if found is None:
+                raise RefusedError(f"'{word}' is not {self.hint}")
+            port, bus_port = found["port"], found["bus_port"]
+            number = int(bus_port) if bus_port else int(port) + 10_000 if port else 0
+            if port and not 0 < number <= PORT_MAX:
+                raise RefusedError(f"the bus of '{word}' would have the port {number}")
+            seeds.append(Seed(word, found["host"].strip("[]"), number))
+        return tuple(seeds)
+
+    def text(self, value: tuple[Seed, ...]) -> str:
+        """The words in a row."""
+        return " ".join(seed.text for seed in value)
+
+    def file_text(self, value: tuple[Seed, ...]) -> str:
+        """The same, but never empty."""
+        return self.text(value) or '""'
 
 
 class SecretsKind(Kind[tuple[str, ...]]):

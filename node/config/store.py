@@ -25,6 +25,7 @@ from .declarations import (
     AllDirectives,
     maybe_directive_of_line,
 )
+from .declarations_cluster import JOIN_DEFAULTS
 from .directive import AnyDirective, Directive, RefusedError, RewriteLine, T, Trait
 from .rewrite import Rewriter
 from .special_kinds import OutputLimit
@@ -76,6 +77,8 @@ class Config(AllDirectives):
         self.__dict__["dir"] = directory
         #: Where relative paths of extensions begin, unless there is a configuration file.
         self.start_directory = directory
+        #: The name of this machine; the runtime sets it if `cluster-join` needs it.
+        self.host_name = ""
         #: Whether the server is a sentinel, which has no data.
         self.is_sentinel = False
 
@@ -248,6 +251,11 @@ class Config(AllDirectives):
     def load(self, text: str) -> None:
         """Apply a configuration text. After a `ConfigError`, the values are unusable."""
         self._load_lines(text, depth=0)
+        if self.cluster_join:
+            unset = [name for name in JOIN_DEFAULTS if name not in self._loaded]
+            self._load_lines("\n".join(f"{name} {JOIN_DEFAULTS[name]}" for name in unset), depth=0)
+            if not self.cluster_enabled:
+                raise ConfigFileError(None, "", "cluster-join needs cluster-enabled yes")
         if self.cluster_enabled and self.replicaof is not None:
             raise ConfigFileError(None, "", "replicaof directive not allowed in cluster mode")
         if self.cluster_enabled and self.databases > 1:

@@ -176,7 +176,9 @@ class ShardMembers:
         if is_member:
             return False
         refusal = self._change(Add(node_id), f"{node_id} is a member")
-        if refusal == NEEDS_NO_WITNESS:
+        # The witness itself may have become a replica.
+        is_witness = config is not None and node_id in config.voters
+        if refusal == NEEDS_NO_WITNESS or is_witness:
             refusal = self._change(Appoint(None), "it has no witness")
         return refusal is None
 

@@ -73,7 +73,8 @@ class ShardStorage:
         """Forget that this node was a member, but not in which terms it may have voted."""
         promised = self._notes.get(f"{_MEMBER}promised", str(self.promised))
         self.hard_state = None
-        for name in [name for name in self._notes if not name.startswith(_WITNESS)]:
+        ours = [name for name in self._notes if name.startswith("durable-")]
+        for name in [name for name in ours if not name.startswith(_WITNESS)]:
             del self._notes[name]
         if promised != "0":
             self._notes[_PROMISED] = promised

@@ -36,6 +36,8 @@ def maybe_unready(
         return "the node is shutting down"
     if loading.is_active:
         return _LOADING
+    if cluster is not None and cluster.planning is not None and cluster.planning.is_idle_spare:
+        return None
     if cluster is not None and (reason := _maybe_outside(cluster)) is not None:
         return reason
     if replication.link_state is LinkState.SYNC:

@@ -61,6 +61,7 @@ _GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "cluster_slots_fail": ("cluster_slots_fail", "Hash slots whose primary has failed"),
     "cluster_known_nodes": ("cluster_known_nodes", "Nodes that this one knows"),
     "cluster_size": ("cluster_size", "Primaries that own hash slots"),
+    "cluster_plan_pending": ("cluster_plan_pending", "Whether the cluster lacks its shape"),
     "cluster_current_epoch": ("cluster_current_epoch", "Current epoch of the cluster"),
 }
 _COUNTERS: Final[Mapping[str, tuple[str, str]]] = {
@@ -79,6 +80,11 @@ _COUNTERS: Final[Mapping[str, tuple[str, str]]] = {
     "used_cpu_sys": ("cpu_sys_seconds_total", "Processor time in the kernel"),
     "used_cpu_user": ("cpu_user_seconds_total", "Processor time outside the kernel"),
     "acl_access_denied_auth": ("acl_access_denied_auth_total", "Failed logins"),
+    "cluster_plan_steps": ("cluster_plan_steps_total", "Steps that this node has taken"),
+    "cluster_plan_given_up_slots": (
+        "cluster_plan_given_up_slots_total",
+        "Hash slots that this node has taken without their keys",
+    ),
     "cluster_stats_messages_sent": ("cluster_messages_sent_total", "Messages sent on the bus"),
     "cluster_stats_messages_received": (
         "cluster_messages_received_total",

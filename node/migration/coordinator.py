@@ -115,6 +115,18 @@ class SlotMigration:
         if cluster.view.table.migrating:
             raise CommandError(b"ERR Slots are being manually migrated")
 
+    def check_exportable(self) -> None:
+        """The same, and a durable shard must have a majority."""
+        self.check_startable()
+        if self._cluster.shard.is_on and not self._cluster.shard.may_serve():
+            raise CommandError(b"ERR The durable shard of this node has no majority")
+
+    @property
+    def is_moving(self) -> bool:
+        """Whether slots are on their way to or from this node."""
+        jobs = self.log.jobs
+        return bool(self._exports or self._imports or (jobs and not jobs[0].is_over))
+
     def start(self, moves: Sequence[tuple[Sequence[tuple[int, int]], str]]) -> None:
         """Start migrations: (ranges, ID of the target), which have been checked."""
         assert self._transport is not None

@@ -181,6 +181,8 @@ def cluster_info(parts: Parts) -> Sequence[Field]:
     return [(name, value) for name, _, value in (row.partition(":") for row in text.split())]
 
 
-def cluster(kernel: Kernel) -> Sequence[Field]:
-    """Whether the cluster mode is enabled."""
-    return [("cluster_enabled", int(kernel.config.cluster_enabled))]
+def cluster(kernel: Kernel, parts: Parts) -> Sequence[Field]:
+    """Whether the cluster mode is enabled; with `cluster-join`, also the shape and the plan."""
+    found = parts.maybe(Cluster)
+    plan = [] if found is None or found.planning is None else found.planning.info_fields()
+    return [("cluster_enabled", int(kernel.config.cluster_enabled)), *plan]

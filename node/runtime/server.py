@@ -185,6 +185,12 @@ class Server:
                 f"Redis port number too high for cluster mode: the bus would need port {port}. Use "
                 f"a port below {_PORT_MAX - 9_999}, or set cluster-port.",
             )
+        if self.config.cluster_join:
+            # Loading it takes time that other nodes save when they start.
+            from .cluster import planning
+
+            planning.check_bus_is_closed(self.config)
+            self.config.host_name = socket.gethostname()
         nodes_file = NodesFile(self.config.cluster_config_file, self.persistence.disk)
         try:
             stored = nodes_file.load()
@@ -193,6 +199,8 @@ class Server:
             if stored is None:
                 self.log.notice("No cluster configuration found, I'm a new node")
             cluster = self.machine.join(self.bus, stored, self.gossip_rng)
+            if self.config.cluster_join:
+                planning.start_planning(self.machine, self.bus)
         except (NodesFileError, StillMemberError) as failure:
             raise CannotListenError(str(failure)) from None
         except OSError as failure:

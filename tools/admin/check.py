@@ -7,7 +7,7 @@ that would make a failover slow are reported, too, but are no reason for exit co
 import argparse
 
 from .advice import advice_on
-from .diagnosis import Problem, active_jobs, problems_of, shards_of, shortened
+from .diagnosis import Problem, active_jobs, maybe_plan, problems_of, shards_of, shortened
 from .options import add_address, open_cluster
 from .screen import Json, Report, Screen, count
 from .topology import Cluster
@@ -30,6 +30,7 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
         problems = problems_of(cluster, shards, with_strays=options.searches)
         jobs = active_jobs(cluster)
         advice = advice_on(cluster)
+        _add_plan(cluster, problems, advice)
     covered = 16_384 - len(cluster.uncovered())
     primaries = [node for node in cluster.primaries if node.is_reachable or node.line.slots]
     screen.say(
@@ -66,6 +67,18 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
         ],
     }
     return Report(not problems, fields)
+
+
+def _add_plan(cluster: Cluster, problems: list[Problem], advice: list[Problem]) -> None:
+    """A cluster that runs itself is not in order until it has its shape."""
+    plan = maybe_plan(cluster.reachable[0].connection)
+    if plan is None:
+        return
+    if plan.state not in ("done", "off"):
+        steps = "see how that goes on with: clustrio cluster shape --wait"
+        problems.append(Problem("plan", f"{plan.state}: {plan.reason}", way_out=steps))
+    steps = "spread the nodes over three zones or machines, and give each shard a replica"
+    advice += [Problem("plan", text, way_out=steps) for text in plan.warnings]
 
 
 def _row(problem: Problem) -> Json:

@@ -45,6 +45,7 @@ SUBCOMMANDS: Final[Mapping[str, Subcommand]] = {
     "watch": Subcommand("watch", "report failures, promotions and moves as they happen"),
     "bigkeys": Subcommand("bigkeys", "find the biggest keys of the whole cluster"),
     "hotkeys": Subcommand("hotkeys", "find the most used keys of the whole cluster"),
+    "shape": Subcommand("shape", "show or change the shape of a cluster that runs itself"),
     "fix": Subcommand("fix", "repair open, uncovered and disputed slots"),
     "reshard": Subcommand("reshard", "move slots to a primary"),
     "rebalance": Subcommand("rebalance", "even out slots, keys, memory or operations"),

@@ -67,3 +67,22 @@ groups:
           description: >-
             It loses nothing, but needs a majority. Start the missing nodes, or remove those that
             never return with CLUSTER FORGET.
+      - alert: ClustrioShapeNotReached
+        # Only nodes with cluster-join report this.
+        expr: max by (job) (redis_cluster_plan_pending) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The cluster has not had its declared shape for 15 minutes"
+          description: >-
+            CLUSTER PLAN on any node, or 'clustrio cluster shape', says what it is waiting for.
+      - alert: ClustrioShardGivenUp
+        expr: redis_cluster_plan_given_up_slots_total > 0
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.instance }} has taken {{ $value }} hash slots without their keys"
+          description: >-
+            All nodes of a shard were lost. Restore a backup if the keys matter. The alert ends
+            when that node restarts.

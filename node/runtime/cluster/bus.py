@@ -9,7 +9,7 @@ has proved that it knows the secret (`bus_secret`).
 
 import os
 import socket
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Final
 
 import trio
@@ -197,20 +197,31 @@ class Bus:
 
     def look_up(self, host: str, then: Callable[[str], None]) -> None:
         """Find the address of a host name without blocking the node."""
+
+        def take_first(ips: Sequence[str], failure: str) -> None:
+            if not ips:
+                self._log.notice(f"Cannot find the address of {host}: {failure}")
+            then(ips[0] if ips else "")
+
+        self.look_up_all(host, take_first)
+
+    def look_up_all(self, host: str, then: Callable[[Sequence[str], str], None]) -> None:
+        """Find all its addresses, or the reason why there are none."""
         assert self._nursery is not None
         self._nursery.start_soon(self._look_up, host, then)
 
-    async def _look_up(self, host: str, then: Callable[[str], None]) -> None:
-        ip = ""
+    async def _look_up(self, host: str, then: Callable[[Sequence[str], str], None]) -> None:
+        ips, reason = [], ""
         try:
             with trio.fail_after(_LOOK_UP_MAX_S):
                 found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
             # Most nodes listen on IPv4, and not all on IPv6.
-            ip = str(min(found, key=lambda each: each[0] != socket.AF_INET)[4][0])
+            found = [each for each in found if each[0] == socket.AF_INET] or found
+            ips = [str(each[4][0]) for each in found]
         except (OSError, UnicodeError, trio.TooSlowError) as failure:
-            self._log.notice(f"Cannot find the address of {host}: {failure}")
+            reason = str(failure) or "no answer in time"
         set_clock(self._machine.clock)
-        then(ip)
+        then(ips, reason)
         self.after_input()
 
     def _apply_secrets(self) -> None:

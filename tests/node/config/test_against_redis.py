@@ -36,6 +36,8 @@ OURS = {
     *("cluster-forward", "cluster-replicas-vote", "http-port", "rdb-dialect", "tls-http"),
     *("cluster-durable", "cluster-durable-witness", "cluster-read-leases"),
     *("cluster-suspect-on-refusal", "miss-ratio-curve", "rdb-skip-refused-keys"),
+    *("cluster-join", "cluster-shards", "cluster-replicas", "cluster-machine"),
+    "cluster-replace-after",
     *("extension-time-limit", "extension-workers", "search-partial-results"),
 }
 #: Values that Redis does not know, as they end a list in error texts.

@@ -34,6 +34,7 @@ _LAYERS: Final = (
     ("node/durable",),
     ("node/cluster",),
     ("node/migration",),
+    ("node/planning",),
     ("node/observe",),
     ("node/http", "node/extensions"),
     ("extension",),

@@ -116,10 +116,14 @@ class Hunt(NamedTuple):
 
     checkers: str
     fixed: dict[str, object]
+    #: Where tests begin their search, to save time.
+    first_seed: int = 0
 
 
-def _hunt(checkers: str, faults: str, **fixed: object) -> Hunt:
-    return Hunt(checkers, {"faults": tuple(faults.split()), "is_durable": False, **fixed})
+def _hunt(checkers: str, faults: str, first_seed: int = 0, **fixed: object) -> Hunt:
+    return Hunt(
+        checkers, {"faults": tuple(faults.split()), "is_durable": False, **fixed}, first_seed
+    )
 
 
 #: Each of them succeeds within 200 seeds.

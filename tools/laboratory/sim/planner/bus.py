@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING, Final
 
 from attrs import define
 
-from .....gossip.members import BAN_MS
 from .....gossip.planner.host import Peer
 from .....gossip.planner.messages import Message, SilentNode
 from .....slots.address import Address
@@ -135,8 +134,8 @@ class BusNode:
             if link is not None and world.now >= (link.ends_at or 0):
                 self._close(link)
                 link = None
-            if node_id in world.forgotten_ids and self._hears_of_ban(node_id):
-                self.forget(node_id)
+            if node_id in world.forgotten_ids and (until := self._heard_ban(node_id)) > world.now:
+                self.forget(node_id, until)
             if node_id not in self.known:
                 continue
             is_there = other is not None and other.myself.address == self.known[node_id].address
@@ -146,9 +145,9 @@ class BusNode:
                 self.silent_ids.add(node_id)
                 self._changed_ids[node_id] = None
 
-    def _hears_of_ban(self, node_id: str) -> bool:
-        links = self.outbound.values()
-        return any(link.ends_at is None and link.acceptor._is_banned(node_id) for link in links)
+    def _heard_ban(self, node_id: str) -> int:
+        others = [link.acceptor for link in self.outbound.values() if link.ends_at is None]
+        return max((other._banned_until.get(node_id, 0) for other in others), default=0)
 
     def _connect(self, other: "BusNode") -> None:
         world = self.world
@@ -160,21 +159,21 @@ class BusNode:
         self._changed_ids[other.node_id] = other._changed_ids[self.node_id] = None
         if self.node_id in other.known:
             other.add(self)
-        for node_id, until in other._banned_until.items():
+        for node_id, until in list(other._banned_until.items()):
             if until > world.now:
-                self.forget(node_id)
+                self.forget(node_id, until)
         for node_id in sorted(other.outbound.keys() - self.known.keys()):
             third = other.outbound[node_id].acceptor
-            if not self._is_banned(node_id):
+            if not self.is_banned(node_id):
                 self.add(third)
-                if third.reaches(other) and not third._is_banned(self.node_id):
+                if third.reaches(other) and not third.is_banned(self.node_id):
                     third.add(self)
         self.hear(other)
         self._take_updates(other)
 
     # ---- members and slots ----
 
-    def _is_banned(self, node_id: str) -> bool:
+    def is_banned(self, node_id: str) -> bool:
         return self._banned_until.get(node_id, 0) > self.world.now
 
     def add(self, other: "BusNode") -> None:
@@ -190,7 +189,7 @@ class BusNode:
         self._changed_ids[node_id] = None
         return self.known[node_id]
 
-    def forget(self, node_id: str) -> None:
+    def forget(self, node_id: str, until: int) -> None:
         if node_id not in self.known or node_id in (self.node_id, self.myself.primary_id):
             return
         del self.known[node_id]
@@ -200,16 +199,16 @@ class BusNode:
             link.opener.cut(link, 0)
         self.lost_at.pop(node_id, None)
         self.silent_ids.discard(node_id)
-        self._banned_until[node_id] = self.world.now + BAN_MS
+        self._banned_until[node_id] = until
         self.world.forgotten_ids.add(node_id)
         self._changed_ids[node_id] = None
         for link in list(self.inbound.values()):
             if link.ends_at is None:
-                link.opener.forget(node_id)
+                link.opener.forget(node_id, until)
 
     def learn(self, node: SilentNode) -> None:
         node_id = node.node_id
-        if node_id == self.node_id or node_id in self.outbound or self._is_banned(node_id):
+        if node_id == self.node_id or node_id in self.outbound or self.is_banned(node_id):
             return
         record = self._record(node_id)
         if not record.name:

@@ -39,8 +39,10 @@ class Checks:
         self.may_move = self.may_copy = True
         #: When a fault last began. A step may overtake the news of it.
         self.fault_at = 0
-        #: The node at which a person has moved slots, and when.
-        self.person: tuple[Node, int] | None = None
+        #: When a person has moved slots.
+        self.person_at: int | None = None
+        #: Whether a fault has followed, which may have taken the knowledge of that with it.
+        self.is_disturbed = False
         self._whole_at = 0
         #: Slots whose copies may be deleted, because a shard has gone on without them.
         self._excused = SlotSet()
@@ -118,9 +120,10 @@ class Checks:
             raise Violation("still", f"{node.name} moves slots, though the shape is the same")
         if step.verb in (Verb.FOLLOW, Verb.DETACH, Verb.FORGET) and not self.may_copy:
             raise Violation("still", f"{node.name} takes the step {step.verb.value} for no reason")
-        if self.person is not None and step.verb in (Verb.MOVE, Verb.LEAD, Verb.DETACH):
-            if self.fault_at <= self.person[1] < world.now - world.timeout_ms:
-                raise Violation("still", f"{node.name} acts while a person is at work")
+        at = self.person_at
+        is_at_work = at is not None and not self.is_disturbed and at < world.now - world.timeout_ms
+        if is_at_work and step.verb in (Verb.MOVE, Verb.LEAD, Verb.DETACH):
+            raise Violation("still", f"{node.name} acts while a person is at work")
 
     def _check_successor(self, node: Node, step: Step) -> None:
         world, lost = self._world, node.known[step.node_ids[0]]
@@ -170,7 +173,7 @@ class Checks:
                 raise Violation("kept", f"{node.name} moves slots to a shard without its replicas")
 
     def check_result(self, shape: Shape) -> None:
-        """The cluster has the shape, and survives the loss of any zone, or its plan says why not."""
+        """The cluster has its shape, and survives the loss of a zone, or its plan says why not."""
         world = self._world
         nodes = [world.nodes[number] for number in sorted(world.nodes)]
         active, owners = nodes[: shape.size], [node for node in nodes if node.myself.slots]
@@ -189,6 +192,6 @@ class Checks:
         is_outvoted = 2 * most >= len(owners)
         if (is_exposed or is_outvoted) and not all(node.planner.plan.warnings for node in active):
             raise Violation("spread", "the loss of a zone would be fatal, and no plan says so")
-        if world.options.zone_count == 3 and shape.shards > 2:
-            if is_exposed or (is_outvoted and shape.shards != 4):
-                raise Violation("spread", "the loss of a zone would be fatal, and need not be")
+        can_be_helped = world.options.zone_count == 3 and shape.shards > 2
+        if can_be_helped and (is_exposed or (is_outvoted and shape.shards != 4)):
+            raise Violation("spread", "the loss of a zone would be fatal, and need not be")

@@ -7,6 +7,7 @@ command destroys it. Copies, moves and changes of roles take time, and fail if a
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
+from .....gossip.members import BAN_MS
 from .....gossip.planner.core import Planner
 from .....gossip.planner.host import Local, Settings
 from .....gossip.planner.messages import Consent, Declaration, Message, Probe
@@ -153,8 +154,8 @@ class Node(BusNode):
     def local(self) -> Local:
         now, options = self.world.now, self.world.options
         is_busy = self._job is not None or now < self._importing_until
-        state = (self.is_whole, bool(self.data), is_busy)
-        if state != self._facts[1:4] or options.has_aof != self._facts.has_aof:
+        state = (self.is_whole, bool(self.data), is_busy, bool(self.data))
+        if state != self._facts[1:5] or options.has_aof != self._facts.has_aof:
             self._facts = Facts(
                 self.place, *state, has_aof=options.has_aof, is_durable=options.is_durable
             )
@@ -171,6 +172,8 @@ class Node(BusNode):
     def meet(self, address: Address, node_id: str) -> None:
         other = self.world.at.get(address)
         if other is not None and other.node_id == node_id and self.reaches(other):
+            if self.is_banned(node_id):
+                return
             self.add(other)
             other.add(self)
 
@@ -211,7 +214,7 @@ class Node(BusNode):
             self.data = NO_SLOTS
         elif verb is Verb.FORGET:
             for node_id in step.node_ids:
-                self.forget(node_id)
+                self.forget(node_id, world.now + BAN_MS)
         elif verb in (Verb.MOVE, Verb.LEAD):
             self._job = (step, world.now + (world.options.copy_ms if self.data else 0))
             if (other := self._maybe_linked(step.node_ids[0])) is not None:

@@ -75,9 +75,10 @@ class Run:
             world.note(f"** {kind}")
             getattr(self, "_shape_change" if kind == "shape" else f"_{kind}")()
             world.checks.fault_at = world.now
+            world.checks.is_disturbed |= kind != "person"
         while self._repairs:
             self._pass(ROUND_MS)
-        if world.checks.person is not None:
+        if world.checks.person_at is not None:
             self._pass(4 * world.timeout_ms)
             self._declare()
         if self._settle():
@@ -237,7 +238,7 @@ class Run:
             if node.planner.declare(self._shape):
                 world.note(f"** the shape is {self._shape.shards}x{self._shape.replicas}")
                 world.checks.may_move = world.checks.may_copy = True
-                world.checks.person, world.checks.fault_at = None, world.now
+                world.checks.person_at, world.checks.fault_at = None, world.now
 
     def _shape_change(self) -> None:
         world = self.world
@@ -261,7 +262,7 @@ class Run:
             slots = SlotSet.of(list(source.myself.slots)[::2])
             source.planner.on_manual_change(world.now)
             source.run(Step(Verb.MOVE, source.node_id, (target.node_id,), slots))
-            world.checks.person = (source, world.now)
+            world.checks.person_at, world.checks.is_disturbed = world.now, False
             world.checks.may_move = world.checks.may_copy = True
 
     def _version(self) -> None:

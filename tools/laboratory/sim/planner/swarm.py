@@ -73,7 +73,7 @@ def draw(seed: int, node_count: int | None, fixed: Mapping[str, Any]) -> Options
     if node_count is not None and node_count >= LARGE_NODES:
         options = evolve(
             options,
-            **{"slot_count": 16_384, "slots_per_step": 256, "replace_ms": 300_000},
+            slot_count=16_384, slots_per_step=256, replace_ms=300_000,
             zone_count=3,
             is_durable=False,
             is_large=True,

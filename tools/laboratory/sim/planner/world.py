@@ -181,5 +181,7 @@ class World:
         nodes = self.nodes.values()
         if not all(node.is_up and node.planner.plan.state in states for node in nodes):
             return False
-        is_linked = all(len(node.outbound.keys() - node.lost_at.keys()) == len(nodes) - 1 for node in nodes)
+        is_linked = all(
+            len(node.outbound.keys() - node.lost_at.keys()) == len(nodes) - 1 for node in nodes
+        )
         return is_linked and len({node.declaration for node in nodes}) == 1

@@ -1,0 +1,87 @@
+"""What the bus does for the planner of `cluster-join` (see the package `planner`).
+
+Its messages pass through here unread. A *probe* is one of them on a link of its own, which belongs
+to no member: so a node can ask who is at an address without letting it into the cluster.
+"""
+
+from . import commands, reasons
+from .claims import on_claim
+from .epochs import raise_current
+from .members import MAX_NODES, is_banned
+from .messages import NodeFlag, PlanMessage
+from .nodes_conf import is_node_id, is_stored_name
+from .outputs import Connect, DeliverPlanMessage
+from .roles import learn_role
+from .state import Link, Node, bitmap_of
+from .storage import new_node_id
+from .turn import GossipTurn
+
+
+def probe(turn: GossipTurn, request: commands.ProbeAddress) -> commands.Answer:
+    """Open a link that lasts until the answer comes, or until a later probe finds it too old."""
+    state, oldest = turn.state, turn.now - turn.config.handshake_timeout_ms
+    for old in [link for link in state.links.values() if link.probe and link.created_at < oldest]:
+        turn.close_link(old, reasons.LinkLoss.SILENT)
+    link = Link(state.next_link_id, turn.now, is_inbound=False, probe=request)
+    state.next_link_id += 1
+    state.links[link.link_id] = link
+    turn.links.append(Connect(link.link_id, "", request.ip, request.cport))
+    return commands.Done()
+
+
+def send(turn: GossipTurn, request: commands.SendPlanMessage) -> commands.Answer:
+    message = PlanMessage(turn.header(), request.text)
+    for link_id in request.link_ids:
+        if (link := turn.state.links.get(link_id)) is not None:
+            turn.send_on(link, message)
+    return commands.Done()
+
+
+def on_message(turn: GossipTurn, link: Link, message: PlanMessage) -> None:
+    """Pass a message on, with what its link proves about the sender."""
+    header, node = message.header, link.node
+    if link.probe is not None:
+        ip, cport = link.probe.ip, link.probe.cport
+        turn.close_link(link, reasons.LinkLoss.REMOVED)
+    elif link.is_inbound:
+        ip, cport = header.ip or link.peer_ip, header.cport
+    elif node is not None and node.node_id == header.sender:
+        ip, cport = "", 0
+    else:
+        return
+    turn.change(
+        DeliverPlanMessage(header.sender, link.link_id, link.is_inbound, ip, cport, message.text)
+    )
+
+
+def learn_silent(turn: GossipTurn, request: commands.LearnSilent) -> commands.Answer:
+    """Take in what a member knows about a silent node.
+
+    Heartbeats tell only their sender's name and slots. Without this, a new node could neither
+    recognize the node that it replaces, nor agree on what is to become of its slots.
+    """
+    state, node_id, primary_id = turn.state, request.node_id, request.primary_id
+    is_valid = is_node_id(node_id) and is_node_id(primary_id)
+    is_valid = is_valid and (not request.name or is_stored_name(request.name))
+    if not is_valid or request.config_epoch > state.epoch_limit or is_banned(turn, node_id):
+        return commands.Refused(f"Cannot accept node {node_id}")
+    node = state.nodes.get(node_id)
+    if node is None and len(state.nodes) < MAX_NODES:
+        node = Node(node_id, NodeFlag.PRIMARY | NodeFlag.NOADDR, turn.now)
+        node.shard_id = new_node_id(turn.rng)
+        state.enter(node, turn.rng)
+        turn.save()
+    if node is None or node is state.myself or node.is_linked or node.in_handshake:
+        return commands.Refused(f"Node {node_id} is not silent here")
+    if request.name and not node.human_nodename and not node.mask:
+        learn_role(turn, node, None if primary_id == node_id else primary_id)
+    if request.name and not node.human_nodename:
+        node.human_nodename = request.name
+        turn.save()
+    if request.slots and request.config_epoch > node.config_epoch:
+        learn_role(turn, node, None)
+        node.config_epoch = request.config_epoch
+        raise_current(turn, request.config_epoch)
+        turn.save(sync=True)
+        on_claim(turn, node, request.config_epoch, bitmap_of(request.slots))
+    return commands.Done()

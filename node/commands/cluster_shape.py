@@ -1,0 +1,41 @@
+"""CLUSTER SHAPE and CLUSTER PLAN, for clusters that run themselves (`cluster-join`)."""
+
+from ..cluster.cluster import Cluster
+from ..cluster.ports import Planning
+from ..core.call.call import integer_in
+from ..dispatch.registry import family, since
+from ..dispatch.session import Session
+from ..errors import SYNTAX, CommandError
+from ..resp.encoder import OK
+from .cluster_requests import TOPOLOGY
+
+command = family("cluster")
+
+
+def _planning(cluster: Cluster) -> Planning:
+    if cluster.planning is None:
+        raise CommandError(b"ERR This node was started without cluster-join, so it has no plan")
+    return cluster.planning
+
+
+@command("CLUSTER SHAPE [shape:(shards:integer replicas:integer)|OFF]", "admin noscript stale")
+@since("8.8.0", tips="nondeterministic_output")
+def shape(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
+    """Returns or sets the number of shards, and of replicas in each. (Not available in Redis.)"""
+    planning = _planning(cluster)
+    if len(args) == 2:
+        return session.encoder.encode(planning.shape_fields())
+    if len(args) == 4:
+        planning.declare((integer_in(args[2]), integer_in(args[3])))
+    elif len(args) == 3 and args[2].upper() == b"OFF":
+        planning.declare(None)
+    else:
+        raise SYNTAX
+    return OK
+
+
+@command("CLUSTER PLAN", TOPOLOGY)
+@since("8.8.0", tips="nondeterministic_output")
+def plan(session: Session, args: list[bytes], cluster: Cluster) -> bytes:
+    """Returns the cluster's next step, or what it waits for. (Not available in Redis.)"""
+    return session.encoder.encode(_planning(cluster).plan_fields())

@@ -1,0 +1,251 @@
+"""What the planner sees of a node, and the commands that its steps consist of."""
+
+from collections.abc import Callable, Sequence
+from typing import Final, TypeAlias
+
+from ...gossip import commands
+from ...gossip.planner.host import Local, Peer
+from ...gossip.planner.messages import Declaration, Message, Probe, SilentNode
+from ...gossip.planner.wire import TEXT_CHARS_MAX, encode, from_text, to_text
+from ...gossip.state import ALL_SLOTS, Node
+from ...slots.address import Address
+from ...slots.hashing import SLOT_COUNT
+from ...slots.shape import Facts, Place, Step, Verb
+from ...slots.slotset import SlotSet
+from ..cluster.cluster import Cluster
+from ..cluster.options import bus_port
+from ..dispatch.kernel import Kernel
+from ..errors import CommandError
+from ..migration.coordinator import SlotMigration
+from ..persistence.loading import Loading
+from ..replication.shutdown import Shutdown
+from ..replication.state import Replication
+
+#: Finds all addresses of a host, and calls back with them, and with the reason if there are none.
+LookUp: TypeAlias = Callable[[str, Callable[[Sequence[str], str], None]], None]
+
+_NOTE: Final = "planner-declaration"
+#: The others hear of the used memory when it has changed by this part of the limit.
+_MEMORY_STEPS: Final = 32
+_FEW_KEYS: Final = 1_000
+
+
+def _printable(text: str) -> str:
+    return "".join(letter if letter.isprintable() else "?" for letter in text[:TEXT_CHARS_MAX])
+
+
+class NodeHost:
+    """The `Host` of the planner in a server."""
+
+    def __init__(
+        self,
+        kernel: Kernel,
+        cluster: Cluster,
+        migration: SlotMigration,
+        replication: Replication,
+        loading: Loading,
+        shutdown: Shutdown,
+        look_up: LookUp,
+    ) -> None:
+        self._kernel = kernel
+        self._cluster = cluster
+        self._state = cluster.core.state
+        self._migration = migration
+        self._replication = replication
+        self._loading = loading
+        self._shutdown = shutdown
+        self._look_up = look_up
+        #: Gets the addresses of all names, and why some are missing.
+        self.on_addresses: Callable[[list[Address], str], None] | None = None
+        self.step_count = self.given_up_slot_count = 0
+        self._pending_count = 0
+        self._used_bytes = self._limit_bytes = 0
+        self._last_step: Step | None = None
+        self._failure = ""
+        if not kernel.config.cluster_announce_ip:
+            # The node may have moved. The first ping tells it where it is.
+            self._state.myself.ip = ""
+
+    @property
+    def node_id(self) -> str:
+        return self._state.myself.node_id
+
+    # --- the state -------------------------------------------------------------------------------
+
+    def local(self) -> Local:
+        config, state, shard = self._kernel.config, self._state, self._cluster.shard
+        self._measure_memory()
+        machine = config.cluster_machine or config.host_name
+        key_count = self._cluster.keys_in_all()
+        facts = Facts(
+            Place(_printable(config.availability_zone), _printable(machine)),
+            is_whole=self._is_whole(),
+            has_keys=key_count > 0,
+            is_large=key_count > _FEW_KEYS,
+            is_busy=self._migration.is_moving or state.manual is not None,
+            has_open_slots=bool(state.migrating_to or state.importing_from),
+            has_aof=config.appendonly,
+            is_durable=shard.is_on,
+            member_ids=shard.config.members if shard.config and shard.is_primary else (),
+            used_bytes=self._used_bytes,
+            limit_bytes=self._limit_bytes,
+        )
+        return Local(self._loading.is_active, self._shutdown.is_under_way, facts)
+
+    def _is_whole(self) -> bool:
+        state, replication = self._state, self._replication
+        if self._cluster.shard.is_on:
+            return self._cluster.shard.maybe_unready() is None
+        if state.myself.is_primary:
+            return not (state.myself.mask and state.must_compare_data)
+        # A copy stays whole when its primary dies, but not when the primary goes on without it.
+        primary = state.primary_of(state.myself)
+        is_orphan = primary is None or not primary.is_linked or primary.is_failing
+        return replication.is_synced and (replication.is_link_up or is_orphan)
+
+    def _measure_memory(self) -> None:
+        config = self._kernel.config
+        limit_bytes = 0 if config.maxmemory_policy.startswith("allkeys") else int(config.maxmemory)
+        used_bytes = max(0, self._kernel.keyspace.budget.used_bytes) if limit_bytes else 0
+        change_bytes = abs(used_bytes - self._used_bytes) + abs(limit_bytes - self._limit_bytes)
+        if change_bytes > limit_bytes // _MEMORY_STEPS:
+            self._used_bytes, self._limit_bytes = used_bytes, limit_bytes
+
+    def peers(self) -> tuple[Peer, ...]:
+        state, clock = self._state, self._kernel.clock
+        latest = clock.monotonic_ms - self._kernel.config.cluster_node_timeout
+        # A node that refuses connections is flagged at once, but it may only be restarting.
+        silent_ids = {
+            node.node_id
+            for node in state.waiting
+            if node.is_failing and (node.ping_sent_at or 0) <= latest
+        }
+        nodes = state.nodes.values()
+        return tuple([_peer(node, silent_ids) for node in nodes if not node.in_handshake])
+
+    def unassigned(self) -> SlotSet:
+        return SlotSet(ALL_SLOTS & ~self._state.assigned)
+
+    def saved(self) -> Declaration | None:
+        """What nodes.conf has; raises ValueError."""
+        text = self._state.notes.get(_NOTE)
+        return None if text is None else from_text(Declaration, text)
+
+    def save(self, declaration: Declaration | None) -> None:
+        self._note(declaration)
+        self._cluster.save_notes()
+
+    def _note(self, declaration: Declaration | None) -> None:
+        if declaration is None:
+            self._state.notes.pop(_NOTE, None)
+        else:
+            self._state.notes[_NOTE] = to_text(declaration).replace(" ", r"\u0020")
+
+    # --- other nodes -----------------------------------------------------------------------------
+
+    def look_up(self) -> None:
+        if self._pending_count:
+            return
+        seeds, own_port = self._kernel.config.cluster_join, bus_port(self._kernel.config)
+        self._pending_count = len(seeds)
+        addresses: list[Address] = []
+        problems: list[str] = []
+
+        def collect(host: str, port: int) -> Callable[[Sequence[str], str], None]:
+            def then(ips: Sequence[str], failure: str) -> None:
+                addresses.extend(Address(ip, port) for ip in ips)
+                if not ips:
+                    problems.append(f"the name {host} has no address: {failure}")
+                self._pending_count -= 1
+                if not self._pending_count and self.on_addresses is not None:
+                    self.on_addresses(addresses, min(problems, default=""))
+
+            return then
+
+        for seed in seeds:
+            self._look_up(seed.host, collect(seed.host, seed.bus_port or own_port))
+
+    def probe(self, address: Address, probe: Probe) -> None:
+        self._cluster.command(commands.ProbeAddress(address.host, address.port, encode(probe)))
+
+    def meet(self, address: Address, node_id: str) -> None:
+        if self._state.banned_until.get(node_id, 0) > self._kernel.clock.monotonic_ms:
+            return
+        # The answer tells the port for clients.
+        self._cluster.command(commands.MeetNode(address.host, address.port, address.port, node_id))
+
+    def send(self, link_ids: Sequence[int], message: Message) -> None:
+        self._cluster.command(commands.SendPlanMessage(tuple(link_ids), encode(message)))
+
+    def learn(self, node: SilentNode) -> None:
+        facts = node.node_id, node.name, node.primary_id, node.config_epoch, node.slots.mask
+        self._cluster.command(commands.LearnSilent(*facts))
+
+    # --- steps -----------------------------------------------------------------------------------
+
+    def found(self, declaration: Declaration) -> None:
+        self._kernel.log.notice("Plan: all nodes are blank, so this one founds a new cluster.")
+        self._note(declaration)
+        self._ask(commands.AddSlots(tuple(range(SLOT_COUNT))), commands.BumpEpoch())
+
+    def carry_out(self, step: Step, reason: str) -> None:
+        log, verb = self._kernel.log, step.verb
+        (log.warning if verb in (Verb.TAKE_OVER, Verb.GIVE_UP) else log.notice)(f"Plan: {reason}.")
+        self._last_step, self._failure = step, ""
+        self.step_count += 1
+        match verb:
+            case Verb.FOLLOW:
+                self._ask(commands.Replicate(step.node_ids[0]))
+            case Verb.DETACH:
+                self._ask(commands.Replicate(None))
+            case Verb.FORGET:
+                self._ask(*map(commands.ForgetNode, step.node_ids))
+            case Verb.LEAD:
+                self._ask(commands.Failover())
+            case Verb.TAKE_OVER:
+                self._ask(commands.Failover(force=True, takeover=True))
+            case Verb.GIVE_UP:
+                # In this way, the slots are never without an owner.
+                takeover = commands.Failover(force=True, takeover=True)
+                self._ask(commands.Replicate(step.node_ids[0]), takeover)
+                self.given_up_slot_count += self._state.myself.mask.bit_count()
+            case Verb.MOVE:
+                self._move(step)
+        if self._failure:
+            log.warning(f"Plan: that was refused: {self._failure}")
+
+    def _ask(self, *requests: commands.Request) -> None:
+        for request in requests:
+            if isinstance(answer := self._cluster.command(request), commands.Refused):
+                self._failure = answer.text
+                return
+
+    def _move(self, step: Step) -> None:
+        try:
+            self._migration.check_exportable()
+        except CommandError as failure:
+            self._failure = failure.text.decode("latin-1").removeprefix("ERR ")
+        else:
+            self._migration.start([(step.slots.ranges(), step.node_ids[0])])
+
+    def last_failure(self) -> str:
+        failure, jobs = self._failure, self._migration.log.jobs
+        if not failure and jobs and self._last_step and self._last_step.verb is Verb.MOVE:
+            failure = jobs[0].message
+        return _printable(f"that has failed: {failure or 'its log may say why'}")
+
+
+def _peer(node: Node, silent_ids: set[str]) -> Peer:
+    link = node.link if node.is_linked else None
+    return Peer(
+        node.node_id,
+        node.human_nodename,
+        node.replica_of or node.node_id,
+        SlotSet(node.mask),
+        node.config_epoch,
+        node.node_id in silent_ids,
+        node.offset if node.replica_of in silent_ids else 0,
+        Address(node.ip, node.cport),
+        None if link is None else link.link_id,
+        None if node.inbound is None else node.inbound.link_id,
+    )

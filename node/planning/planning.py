@@ -1,0 +1,166 @@
+"""Drives the planner of a node, and shows its plan; see `cluster.ports.Planning`."""
+
+from typing import Final
+
+from ...gossip import commands
+from ...gossip.outputs import DeliverPlanMessage
+from ...gossip.planner.core import Planner
+from ...gossip.planner.host import Settings
+from ...gossip.planner.messages import Identity, Probe
+from ...gossip.planner.wire import decode
+from ...slots.address import Address
+from ...slots.hashing import REPLICAS_MAX, SHARDS_MAX
+from ...slots.shape import Shape, State
+from ..cluster.options import node_name
+from ..dispatch.kernel import Kernel
+from ..errors import CommandError
+from .host import NodeHost
+
+_DIRECTIVES: Final = (
+    "cluster-announce-human-nodename",
+    "cluster-node-timeout",
+    "cluster-replace-after",
+    "cluster-replicas",
+    "cluster-shards",
+)
+#: Commands after which the cluster is not left to the client.
+_HARMLESS: Final = (commands.MeetNode, commands.CountFailureReports, commands.BumpEpoch)
+#: A reason to wait is logged when it has lasted this long.
+_LOG_AFTER_MS: Final = 3_000
+#: While there is nothing to do, the planner runs only this often, unless a message comes.
+_IDLE_TICK_MS: Final = 450
+
+
+class NodePlanning:
+    """Raises ValueError if what nodes.conf says about the shape is damaged."""
+
+    def __init__(self, kernel: Kernel, host: NodeHost) -> None:
+        self._kernel = kernel
+        self._host = host
+        self._planner = self._new_planner()
+        self._due_ms = 0
+        #: The present reason, since when it holds, and the last one that was logged.
+        self._reason, self._reason_since, self._logged = "", 0, ""
+        self._warnings: list[str] = []
+        for name in _DIRECTIVES:
+            kernel.config.on_change(name, self._on_config)
+
+    def _new_planner(self) -> Planner:
+        now_ms = self._kernel.clock.monotonic_ms
+        planner = Planner(self._host, self._settings(), self._host.saved(), now_ms)
+        self._host.on_addresses = planner.search.on_addresses
+        return planner
+
+    def _settings(self) -> Settings:
+        config = self._kernel.config
+        shape = Shape(config.cluster_shards, config.cluster_replicas)
+        replace_ms = 1000 * config.cluster_replace_after
+        return Settings(node_name(config), shape, config.cluster_node_timeout, replace_ms)
+
+    def _on_config(self) -> None:
+        self._planner.configure(self._settings())
+
+    def tick(self) -> None:
+        now_ms, planner = self._kernel.clock.monotonic_ms, self._planner
+        if now_ms < self._due_ms:
+            return
+        planner.tick(now_ms)
+        if planner.plan.state in (State.DONE, State.OFF):
+            self._due_ms = now_ms + _IDLE_TICK_MS
+        self._log(now_ms)
+
+    def _log(self, now_ms: int) -> None:
+        plan, log = self._planner.plan, self._kernel.log
+        if plan.reason != self._reason:
+            self._reason, self._reason_since = plan.reason, now_ms
+        is_lasting = plan.state is State.DONE or now_ms - self._reason_since >= _LOG_AFTER_MS
+        if is_lasting and plan.reason != self._logged:
+            self._logged = plan.reason
+            say = log.warning if plan.state is State.BLOCKED else log.notice
+            say(f"Plan ({plan.state.value}): {plan.reason}.")
+        if plan.state in (State.DONE, State.OFF):
+            known, self._warnings = self._warnings, self._planner.warnings()
+            for text in [each for each in self._warnings if each not in known]:
+                log.warning(f"Plan: {text}.")
+
+    def receive(self, delivery: DeliverPlanMessage) -> None:
+        planner, now_ms = self._planner, self._kernel.clock.monotonic_ms
+        sender, address = delivery.sender, Address(delivery.ip, delivery.cport)
+        try:
+            message = decode(delivery.text)
+        except ValueError as failure:
+            self._kernel.log.verbose(f"Unreadable message from node {sender}: {failure}")
+            return
+        if delivery.is_inbound:
+            if isinstance(message, Probe):
+                identity = planner.on_probe(sender, address, message, now_ms)
+                if identity is not None:
+                    self._host.send([delivery.link_id], identity)
+        elif not delivery.ip:
+            planner.receive(sender, delivery.link_id, message, now_ms)
+        elif isinstance(message, Identity):
+            planner.search.on_identity(sender, address, message, now_ms)
+        self._due_ms = 0
+
+    def on_manual_change(self, request: commands.Request | None) -> None:
+        if isinstance(request, commands.Reset):
+            self._host.save(None)
+            self._planner = self._new_planner()
+        elif not isinstance(request, _HARMLESS):
+            self._planner.on_manual_change(self._kernel.clock.monotonic_ms)
+        self._due_ms = 0
+
+    def declare(self, numbers: tuple[int, int] | None) -> None:
+        shape = None if numbers is None else Shape(*numbers)
+        if shape is not None and not shape.is_possible:
+            limits = f"1 to {SHARDS_MAX} shards, and 0 to {REPLICAS_MAX} replicas in each"
+            raise CommandError(f"ERR A cluster can have {limits}".encode())
+        if not self._planner.declare(shape):
+            text = f"ERR This node is in no cluster yet: {self._planner.plan.reason}"
+            raise CommandError(text.encode())
+        self._kernel.log.notice(f"Plan: the shape is now {self._shape_text()}.")
+        # The reply is to follow the news to the other nodes.
+        self._due_ms = 0
+        self.tick()
+
+    def _shape_text(self) -> str:
+        declaration = self._planner.declaration
+        shape = None if declaration is None else declaration.shape
+        return "off" if shape is None else f"{shape.shards}x{shape.replicas}"
+
+    @property
+    def is_idle_spare(self) -> bool:
+        return self._host.node_id in self._planner.plan.spare_ids
+
+    def shape_fields(self) -> dict[str, object]:
+        declaration = self._planner.declaration
+        shape = None if declaration is None else declaration.shape
+        return {
+            "shards": None if shape is None else shape.shards,
+            "replicas": None if shape is None else shape.replicas,
+            "version": 0 if declaration is None else declaration.version,
+            "cluster-id": None if declaration is None else declaration.cluster_id,
+        }
+
+    def plan_fields(self) -> dict[str, object]:
+        plan = self._planner.plan
+        return {
+            "state": plan.state.value,
+            "reason": plan.reason,
+            "step": None if plan.step is None else plan.step.verb.value,
+            "actor": None if plan.step is None else plan.step.actor_id,
+            "spares": sorted(plan.spare_ids),
+            "warnings": self._planner.warnings(),
+            **self.shape_fields(),
+        }
+
+    def info_fields(self) -> list[tuple[str, int | str]]:
+        plan = self._planner.plan
+        return [
+            ("cluster_shape", self._shape_text()),
+            ("cluster_plan_state", plan.state.value),
+            ("cluster_plan_reason", plan.reason),
+            ("cluster_plan_pending", int(plan.state not in (State.DONE, State.OFF))),
+            ("cluster_plan_steps", self._host.step_count),
+            ("cluster_plan_given_up_slots", self._host.given_up_slot_count),
+        ]

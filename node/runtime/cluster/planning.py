@@ -1,0 +1,28 @@
+"""Starts the planner of a node with `cluster-join`. No other node imports this module."""
+
+from ...config import Config
+from ...machine import Machine
+from ...planning.host import NodeHost
+from ...planning.planning import NodePlanning
+from ..clients.listeners import CannotListenError
+from .bus import Bus
+
+
+def check_bus_is_closed(config: Config) -> None:
+    """Raise CannotListenError if any program on the network could join, and be given slots."""
+    hosts = [address.removeprefix("-") for address in config.bind]
+    is_local = all(host.startswith("127.") or host in ("::1", "localhost") for host in hosts)
+    has_secret = bool(config.cluster_secret) and all(config.cluster_secret)
+    if not (has_secret or config.tls_cluster or is_local):
+        raise CannotListenError(
+            "cluster-join needs cluster-secret, or else any program that reaches the bus could "
+            "join the cluster. 'openssl rand -hex 32' makes one; give all nodes the same. "
+            "(tls-cluster yes or bind 127.0.0.1 will do, too.)"
+        )
+
+
+def start_planning(machine: Machine, bus: Bus) -> None:
+    """Raises ValueError if nodes.conf is damaged."""
+    assert machine.cluster is not None
+    host = machine.parts.make(NodeHost, bus.look_up_all)
+    machine.cluster.planning = machine.parts.make(NodePlanning, host)

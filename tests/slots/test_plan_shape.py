@@ -1,0 +1,78 @@
+"""Single decisions of `next_step`; `tests/sim/test_planner.py` has whole histories."""
+
+from typing import Any
+
+from clustrio.slots.plan_create import slot_ranges
+from clustrio.slots.plan_shape import SLOTS_PER_STEP, View, next_step
+from clustrio.slots.shape import Facts, Member, Place, Plan, Presence, Refusal, Shape, State, Verb
+from clustrio.slots.slotset import SlotSet
+
+
+def cluster(shard_count: int, **facts: Any) -> list[Member]:
+    """The primaries come first, and each has a replica in the next zone."""
+    nodes = []
+    for number in range(2 * shard_count):
+        is_replica, shard = divmod(number, shard_count)
+        slots = SlotSet.of_ranges([] if is_replica else [slot_ranges(shard_count)[shard]])
+        known = Facts(Place("abc"[(shard + is_replica) % 3]), True, True, is_large=True, **facts)
+        nodes.append(Member(f"{number}", f"n-{number}", f"{shard}", slots, Presence.UP, known))
+    return nodes
+
+
+def blank(name: str) -> Member:
+    return Member(f"new {name}", name, f"new {name}", SlotSet(), Presence.UP)
+
+
+def plan(nodes: list[Member], shards: int = 3) -> Plan:
+    return next_step(View(tuple(nodes), Shape(shards, 1)))
+
+
+def test_the_last_names_in_natural_order_are_spares() -> None:
+    found = plan([blank("n-10"), *cluster(3)])
+    assert (found.state, found.spare_ids, found.warnings) == (State.DONE, {"new n-10"}, ())
+
+
+def test_a_silent_node_keeps_its_place_until_there_is_proof_or_its_time_is_over() -> None:
+    *others, last = cluster(3)
+    silent = last._replace(presence=Presence.LONG_SILENT)
+    assert plan([*others, silent, blank("n-6")]).reason == "not up: n-5"
+    replaced = [*others, silent, blank("n-5")]
+    overdue = [*others, last._replace(presence=Presence.OVERDUE)]
+    assert [plan(nodes).reason for nodes in (replaced, overdue)] == [
+        "n-0 forgets the former n-5"
+    ] * 2
+
+
+def test_a_node_that_only_refuses_connections_is_not_replaced() -> None:
+    first, *others = cluster(3)
+    found = plan([first._replace(presence=Presence.AWAY), *others, blank("n-0")])
+    assert (found.step, found.reason) == (None, "two nodes have the name n-0")
+
+
+def test_nothing_happens_beside_a_node_without_a_planner() -> None:
+    found = plan([*cluster(4), blank("")._replace(presence=Presence.UNKNOWN)])
+    assert found.step is None
+    assert "cluster-join" in found.reason
+
+
+def test_a_shard_is_drained_in_small_steps_and_only_if_there_is_room() -> None:
+    step = plan(cluster(4, used_bytes=70 << 20, limit_bytes=100 << 20)).step
+    assert step is not None
+    assert (step.verb, len(step.slots)) == (Verb.MOVE, SLOTS_PER_STEP)
+    full = cluster(4, used_bytes=80 << 20, limit_bytes=100 << 20)
+    found = plan(full)
+    assert (found.state, found.step) == (State.BLOCKED, None)
+    assert found.reason.startswith("3 shards have no room for 320 MB")
+
+
+def test_a_step_that_a_node_cannot_take_goes_to_another_or_shows_its_reason() -> None:
+    nodes = cluster(3)[:4]
+    unable = blank("n-4")._replace(facts=Facts(refusal=Refusal(Verb.FOLLOW, "it is broken")))
+    assert plan([*nodes, unable, blank("n-5")]).reason == "n-5 becomes a replica of n-1"
+    found = plan([*nodes, unable])
+    assert (found.state, found.step) == (State.BLOCKED, None)
+    assert found.reason.endswith("but it is broken")
+
+
+def test_the_plan_warns_of_votes_that_cannot_be_spread() -> None:
+    assert "2 of 4 primaries are in a" in plan(cluster(4), shards=4).warnings[0]
