@@ -73,6 +73,9 @@ class GossipCore:
             self.state = new_state(config, rng, now, wall_offset_ms)
         else:
             self.state = loaded_state(stored, config, rng, now, wall_offset_ms)
+        if config.has_planner and not config.announce_ip:
+            # The node may have moved. The first ping tells it where it is.
+            self.state.myself.ip = ""
         if numbers is not None:
             self.state.hearsay.numbers = numbers
         epochs.renew_limit(self.state, now)

@@ -7,6 +7,7 @@ to no member: so a node can ask who is at an address without letting it into the
 from . import commands, reasons
 from .claims import on_claim
 from .epochs import raise_current
+from .handshake import maybe_address
 from .members import MAX_NODES, is_banned
 from .messages import NodeFlag, PlanMessage
 from .nodes_conf import is_node_id, is_stored_name
@@ -44,7 +45,7 @@ def on_message(turn: GossipTurn, link: Link, message: PlanMessage) -> None:
         ip, cport = link.probe.ip, link.probe.cport
         turn.close_link(link, reasons.LinkLoss.REMOVED)
     elif link.is_inbound:
-        ip, cport = header.ip or link.peer_ip, header.cport
+        ip, cport = maybe_address(header.ip) or link.peer_ip, header.cport
     elif node is not None and node.node_id == header.sender:
         ip, cport = "", 0
     else:

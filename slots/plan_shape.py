@@ -5,7 +5,7 @@ No plan is kept: after any crash, the next step follows from what is there. The 
 applies is taken:
 
 1. A shard whose primary is gone gets a new one, if no election will do that.
-2. Nodes that are gone are forgotten.
+2. Nodes that are gone are forgotten, and so are silent spares that hold nothing.
 3. A free node joins a shard that lacks a copy.
 
 The rest waits until all nodes are up and whole, nothing moves, and no person is at work:
@@ -219,6 +219,9 @@ def _forget(layout: Layout) -> _Options:
         for node_id, node in layout.by_id.items()
         if node_id in layout.gone_ids and not node.slots and node_id not in followed
     ]
+    if layout.has_majority and not _orphaned(layout):
+        silent = [node for node in layout.present if node.presence >= Presence.LONG_SILENT]
+        gone += [node for node in silent if layout.is_idle_spare(node)]
     first = next((node for node in layout.present if node.is_up), None)
     if not gone or first is None:
         return

@@ -129,6 +129,10 @@ class Cluster:
         for name in DIRECTIVES:
             kernel.config.on_change(name, self._on_config)
 
+    def plan_with(self, planning: Planning) -> None:
+        """Set the planner of a node with `cluster-join`."""
+        self.planning = planning
+
     def _take_over_state(self) -> None:
         """Apply the state that the gossip core has read from nodes.conf."""
         state, table = self.core.state, self.view.table

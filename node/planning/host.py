@@ -62,9 +62,6 @@ class NodeHost:
         self._used_bytes = self._limit_bytes = 0
         self._last_step: Step | None = None
         self._failure = ""
-        if not kernel.config.cluster_announce_ip:
-            # The node may have moved. The first ping tells it where it is.
-            self._state.myself.ip = ""
 
     @property
     def node_id(self) -> str:

@@ -10,7 +10,8 @@ from ...gossip.planner.messages import Identity, Probe
 from ...gossip.planner.wire import decode
 from ...slots.address import Address
 from ...slots.hashing import REPLICAS_MAX, SHARDS_MAX
-from ...slots.shape import Shape, State
+from ...slots.plan_shape import View, next_step
+from ...slots.shape import Plan, Shape, State
 from ..cluster.options import node_name
 from ..dispatch.kernel import Kernel
 from ..errors import CommandError
@@ -47,9 +48,17 @@ class NodePlanning:
 
     def _new_planner(self) -> Planner:
         now_ms = self._kernel.clock.monotonic_ms
-        planner = Planner(self._host, self._settings(), self._host.saved(), now_ms)
+        planner = Planner(self._host, self._settings(), self._host.saved(), now_ms, self._decide)
         self._host.on_addresses = planner.search.on_addresses
         return planner
+
+    def _decide(self, view: View) -> Plan:
+        """All nodes have the same view, so a bug here must not end the process."""
+        try:
+            return next_step(view)
+        except Exception as failure:
+            self._kernel.log.exception("Planning the next step failed", failure)
+            return Plan(State.BLOCKED, "the planner has a bug; the log has the details")
 
     def _settings(self) -> Settings:
         config = self._kernel.config

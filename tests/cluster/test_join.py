@@ -7,6 +7,7 @@ import shutil
 import signal
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from urllib.error import HTTPError
@@ -97,6 +98,10 @@ class Server:
         return True
 
 
+def _have_equal_sizes(servers: list[Server]) -> bool:
+    return len({server.client.dbsize() for server in servers}) == 1
+
+
 class Fleet:
     """Servers on the same port, at different addresses."""
 
@@ -157,8 +162,7 @@ class Fleet:
         with self.client() as client:
             client.mset_nonatomic(KEYS)
         for shard in self.shards():
-            assert shard[0].client.wait(len(shard) - 1, 60_000) == len(shard) - 1
-            wait_for(lambda shard=shard: len({each.client.dbsize() for each in shard}) == 1)  # type: ignore[misc]
+            wait_for(partial(_have_equal_sizes, shard))
 
     def keys(self) -> dict[str, bytes]:
         with self.client() as client:
@@ -222,9 +226,9 @@ def test_six_servers_form_a_cluster_heal_it_and_change_its_shape(tmp_path: Path)
             keys_left = server.client.dbsize()
             server.kill()
             assert keys_left == 0
+        fleet.settle()
         fleet.assert_shape(3, 2)
-        with closing(redis.RedisCluster(fleet.servers[0].host, fleet.port)) as client:
-            assert client.mget_nonatomic(list(KEYS)) == list(KEYS.values())
+        assert fleet.keys() == KEYS
 
 
 def test_a_shard_that_has_lost_all_disks_goes_on_without_its_keys(tmp_path: Path) -> None:

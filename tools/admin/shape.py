@@ -54,9 +54,12 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
     for text in plan.warnings:
         screen.say(f"  warning: {text}", "yellow")
     fields: dict[str, Json] = {
-        "shards": plan.shards, "replicas": plan.replicas,
-        "state": plan.state, "reason": plan.reason,
-        "spares": plan.spare_ids, "warnings": plan.warnings,
+        "shards": plan.shards,
+        "replicas": plan.replicas,
+        "state": plan.state,
+        "reason": plan.reason,
+        "spares": plan.spare_ids,
+        "warnings": plan.warnings,
     }
     return Report(_is_at_rest(plan) if options.wait else plan.state != "blocked", fields)
 

@@ -25,4 +25,4 @@ def start_planning(machine: Machine, bus: Bus) -> None:
     """Raises ValueError if nodes.conf is damaged."""
     assert machine.cluster is not None
     host = machine.parts.make(NodeHost, bus.look_up_all)
-    machine.cluster.planning = machine.parts.make(NodePlanning, host)
+    machine.cluster.plan_with(machine.parts.make(NodePlanning, host))

@@ -128,8 +128,8 @@ def _hunt(checkers: str, faults: str, first_seed: int = 0, **fixed: object) -> H
 
 #: Each of them succeeds within 200 seeds.
 HUNTS: Final[dict[Callable[[Replace], None], Hunt]] = {
-    found_by_majority: _hunt("one", "all dns partition", fault_count=5),
-    found_without_silent_addresses: _hunt("one", "all", spare_count=2),
+    found_by_majority: _hunt("one", "all", lists_all=False, spare_count=0),
+    found_without_silent_addresses: _hunt("one", "all", 30, lists_all=True, spare_count=2),
     consent_binds_nobody: _hunt("turns", "shape", fault_count=5, late_percent=20),
     act_without_consent: _hunt("kept still ends", "shape partition wipe", late_percent=20),
     ignore_cluster_id: _hunt("one", "stranger"),

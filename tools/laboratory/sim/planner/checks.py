@@ -118,7 +118,11 @@ class Checks:
         world = self._world
         if step.verb is Verb.MOVE and not self.may_move:
             raise Violation("still", f"{node.name} moves slots, though the shape is the same")
-        if step.verb in (Verb.FOLLOW, Verb.DETACH, Verb.FORGET) and not self.may_copy:
+        shape = node.declaration and node.declaration.shape
+        numbers = range(shape.size if shape else 0)
+        active_ids = {world.nodes[each].node_id for each in numbers if each in world.nodes}
+        is_costly = step.verb is Verb.FORGET and not active_ids.isdisjoint(step.node_ids)
+        if (is_costly or step.verb in (Verb.FOLLOW, Verb.DETACH)) and not self.may_copy:
             raise Violation("still", f"{node.name} takes the step {step.verb.value} for no reason")
         at = self.person_at
         is_at_work = at is not None and not self.is_disturbed and at < world.now - world.timeout_ms

@@ -40,6 +40,8 @@ class Options:
     copy_ms: int
     #: How often a node falls behind with its messages.
     late_percent: int
+    #: Whether the name has the addresses of nodes that are down.
+    lists_all: bool
     #: Fewer than in a server, for speed.
     slot_count: int = 120
     slots_per_step: int = 16
@@ -67,13 +69,16 @@ def draw(seed: int, node_count: int | None, fixed: Mapping[str, Any]) -> Options
         is_durable=is_durable,
         copy_ms=rng.choice((0, 500, 500, 2_000)),
         late_percent=rng.choice((0, 5, 20)),
+        lists_all=rng.random() < 0.6,
     )
     if node_count is not None:
         options = evolve(options, shape=Shape(node_count // 3, 2), spare_count=node_count % 3)
     if node_count is not None and node_count >= LARGE_NODES:
         options = evolve(
             options,
-            slot_count=16_384, slots_per_step=256, replace_ms=300_000,
+            slot_count=16_384,
+            slots_per_step=256,
+            replace_ms=300_000,
             zone_count=3,
             is_durable=False,
             is_large=True,

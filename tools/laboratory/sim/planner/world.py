@@ -124,7 +124,8 @@ class World:
         self.start(node)
 
     def true_addresses(self) -> list[Address]:
-        return [node.myself.address for node in self.nodes.values() if node.myself.address.host]
+        nodes = [node for node in self.nodes.values() if node.is_up or self.options.lists_all]
+        return [node.myself.address for node in nodes if node.myself.address.host]
 
     def resolve(self) -> list[Address]:
         if self.wrong_addresses is not None:
