@@ -325,11 +325,10 @@ def maybe_unrest(layout: Layout, view: View) -> Plan | None:
 
 
 def _shrink(layout: Layout, view: View) -> _Options:
-    for shard in layout.kept:
-        if not layout.is_active(shard.primary):
-            for node in shard.active:
-                reason = f"takes the lead from {shard.primary.label}, which is a spare"
-                yield _do(Verb.LEAD, node, reason, shard.primary, parties=[shard.primary])
+    for kept in layout.kept:
+        for node in () if layout.is_active(kept.primary) else kept.active:
+            reason = f"takes the lead from {kept.primary.label}, which is a spare"
+            yield _do(Verb.LEAD, node, reason, kept.primary, parties=[kept.primary])
     if layout.is_durable:
         return
     surplus = _surplus_shards(layout)

@@ -241,7 +241,8 @@ def test_a_shard_that_has_lost_all_disks_goes_on_without_its_keys(tmp_path: Path
         lost.start()
         fleet.settle()
         assert 0 < len(fleet.keys()) == kept_count < len(KEYS)
-        assert lost.client.info("cluster")["cluster_plan_given_up_slots"] == 8192
+        info = lost.client.info("cluster")
+        assert (info["cluster_plan_given_up_slots"], info["cluster_plan_pending"]) == (8192, 0)
 
 
 def test_durable_shards_form_and_heal_but_do_not_shrink(tmp_path: Path) -> None:

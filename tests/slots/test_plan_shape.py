@@ -29,7 +29,11 @@ def plan(nodes: list[Member], shards: int = 3) -> Plan:
 
 def test_the_last_names_in_natural_order_are_spares() -> None:
     found = plan([blank("n-10"), *cluster(3)])
-    assert (found.state, found.spare_ids, found.warnings) == (State.DONE, {"new n-10"}, ())
+    assert (found.state, found.spare_ids, found.warnings) == (
+        State.DONE,
+        frozenset({"new n-10"}),
+        (),
+    )
 
 
 def test_a_silent_node_keeps_its_place_until_there_is_proof_or_its_time_is_over() -> None:

@@ -34,7 +34,13 @@ tests:
         values: 2x80
       - series: redis_durable_witness{job="c", instance="a"}
         values: 1x80
+      - series: redis_cluster_plan_pending{job="c", instance="a"}
+        values: 1x40 0x40
+      - series: redis_cluster_plan_given_up_slots_total{job="c", instance="a"}
+        values: 0x80
     alert_rule_test:
+      - {eval_time: 20m, alertname: ClustrioShapeNotReached}
+      - {eval_time: 20m, alertname: ClustrioShardGivenUp}
       - {eval_time: 20m, alertname: ClustrioPrimaryLost}
       - {eval_time: 20m, alertname: ClustrioHitRateLow}
       - {eval_time: 20m, alertname: ClustrioMemoryHigh}
@@ -45,6 +51,10 @@ tests:
     interval: 15s
     input_series:
       - series: redis_cluster_slots_fail{job="c", instance="a"}
+        values: 5461x80
+      - series: redis_cluster_plan_pending{job="c", instance="a"}
+        values: 1x80
+      - series: redis_cluster_plan_given_up_slots_total{job="c", instance="a"}
         values: 5461x80
       - series: redis_cluster_slots_pfail{job="c", instance="a"}
         values: 1x80
@@ -116,3 +126,20 @@ tests:
               description: >-
                 It loses nothing, but needs a majority. Start the missing nodes, or remove those that
                 never return with CLUSTER FORGET.
+      - eval_time: 16m
+        alertname: ClustrioShapeNotReached
+        exp_alerts:
+          - exp_labels: {severity: warning, job: c}
+            exp_annotations:
+              summary: The cluster has not had its declared shape for 15 minutes
+              description: >-
+                CLUSTER PLAN on any node, or 'clustrio cluster shape', says what it is waiting for.
+      - eval_time: 1m
+        alertname: ClustrioShardGivenUp
+        exp_alerts:
+          - exp_labels: {severity: warning, job: c, instance: a}
+            exp_annotations:
+              summary: a has taken 5461 hash slots without their keys
+              description: >-
+                All nodes of a shard were lost. Restore a backup if the keys matter. The alert ends
+                when that node restarts.

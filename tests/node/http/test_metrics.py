@@ -24,6 +24,7 @@ _REPLICA_INFO = (
 needs_promtool = pytest.mark.skipif(
     shutil.which("promtool") is None, reason="promtool is not installed (Debian: prometheus)"
 )
+_PLAN_INFO = "cluster_plan_pending:0\r\ncluster_plan_given_up_slots:0\r\n"
 _CURVE_INFO = "miss_ratio_curve:1=0.2,2=0.1\r\n"
 
 
@@ -33,7 +34,8 @@ def _metrics() -> str:
     node.call("GET", "k")
     node.call("GET", "none")
     node.call("LPUSH", "k", "v")
-    return metrics_text(node.call("INFO", "ALL").decode() + _REPLICA_INFO + _CURVE_INFO)
+    others = _REPLICA_INFO + _CURVE_INFO + _PLAN_INFO
+    return metrics_text(node.call("INFO", "ALL").decode() + others)
 
 
 def test_the_figures_are_those_of_info() -> None:
