@@ -118,7 +118,8 @@ def test_what_redis_sends_is_read_field_by_field(name: str) -> None:
 
 def test_every_type_that_redis_sends_was_recorded() -> None:
     types = {type(decode_untrusted(frame)) for frame in GOLDEN_FRAMES.values()}
-    assert types == set(messages.Message.__args__) - {messages.Ignored, messages.ShardMessage}
+    ours = {messages.Ignored, messages.PlanMessage, messages.ShardMessage}
+    assert types == set(messages.Message.__args__) - ours
 
 
 @pytest.mark.parametrize("name", GOLDEN_FRAMES)

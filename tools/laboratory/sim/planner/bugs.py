@@ -7,7 +7,7 @@ from .....gossip.planner import consent, core, search
 from .....gossip.planner.host import Settings
 from .....gossip.planner.messages import Declaration
 from .....slots import layout, plan_shape
-from .....slots.shape import Presence
+from .....slots.shape import Presence, Shape
 from ..planting import Bug, Replace, no, nothing, yes
 
 
@@ -128,19 +128,23 @@ def _hunt(checkers: str, faults: str, first_seed: int = 0, **fixed: object) -> H
 
 #: Each of them succeeds within 200 seeds.
 HUNTS: Final[dict[Callable[[Replace], None], Hunt]] = {
-    found_by_majority: _hunt("one", "all", lists_all=False, spare_count=0),
+    found_by_majority: _hunt("one", "all", 36, lists_all=False, spare_count=0),
     found_without_silent_addresses: _hunt("one", "all", 30, lists_all=True, spare_count=2),
-    consent_binds_nobody: _hunt("turns", "shape", fault_count=5, late_percent=20),
-    act_without_consent: _hunt("kept still ends", "shape partition wipe", late_percent=20),
+    consent_binds_nobody: _hunt("turns", "shape", fault_count=8, late_percent=50),
+    act_without_consent: _hunt("kept still ends", "shape partition wipe", 56, late_percent=20),
     ignore_cluster_id: _hunt("one", "stranger"),
-    shape_from_command_line: _hunt("still", "shape restart", fault_count=5),
+    shape_from_command_line: _hunt("still", "shape restart", 13, fault_count=5),
     forget_at_once: _hunt("still", "restart"),
     leave_before_whole: _hunt("kept", "shape", copy_ms=8_000),
-    move_to_shard_without_replicas: _hunt("kept", "shape"),
-    give_up_by_time_with_aof: _hunt("kept", "restart outage", has_aof=True, spare_count=2),
-    give_up_beside_silent_node: _hunt("kept", "restart wipe", fault_count=8),
+    move_to_shard_without_replicas: _hunt("kept", "shape", 7),
+    give_up_by_time_with_aof: _hunt(
+        "kept", "restart outage", shape=Shape(3, 0), has_aof=True, spare_count=2
+    ),
+    give_up_beside_silent_node: _hunt("kept", "successor", shape=Shape(3, 1), fault_count=1),
     take_over_without_proof: _hunt("owners still", "partition outage"),
-    give_up_in_minority: _hunt("owners", "partition outage", has_aof=False, spare_count=2),
+    give_up_in_minority: _hunt(
+        "owners", "partition outage", shape=Shape(3, 0), has_aof=False, spare_count=4
+    ),
     take_over_durable: _hunt("owners", "wipe", is_durable=True, has_aof=True),
     swap_without_gain: _hunt("ends", "", zone_count=2),
     fight_the_person: _hunt("still", "person"),

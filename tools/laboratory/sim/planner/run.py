@@ -200,6 +200,16 @@ class Run:
         for node in self._some(3):
             self._take_down(node, self._duration(), wipes=True)
 
+    def _successor(self) -> None:
+        world = self.world
+        for node in [each for each in world.nodes.values() if each.is_up and each.myself.slots][:1]:
+            self._take_down(node, 15_000)
+            world.checks.fault_at = world.now
+            self._pass(world.timeout_ms + 2_000)
+            for other in list(world.nodes.values()):
+                if other.is_up and not other.myself.slots.is_disjoint(node.myself.slots):
+                    self._take_down(other, 0, wipes=True)
+
     def _all(self) -> None:
         share = self._rng.choice((0, 0, 0.3, 0.8, 1))
         for node in [node for node in self.world.nodes.values() if node.is_up]:

@@ -11,6 +11,7 @@ from .....slots.shape import Shape
 FAULTS: Final = {
     "restart": "a node crashes or stops, and returns with its disk, often at a new address",
     "wipe": "nodes lose their disks, and new ones take their names",
+    "successor": "a primary goes down, and its successor loses its disk",
     "all": "all nodes return at new addresses, some of them without their disks",
     "zone": "a zone loses power",
     "partition": "some nodes are cut off from the others",
