@@ -188,7 +188,13 @@ def possible_holders(layout: Layout) -> list[Member]:
     A is a primary, and crashes. B is elected, and loses its disk. Now A seems to belong to no
     shard, but it has the only copy.
     """
-    return [node for node in layout.present if not node.is_up or node.facts.is_busy]
+    return [
+        node
+        for node in layout.by_id.values()
+        if (not node.is_up or node.facts.is_busy) and not has_proof(layout, node)
+        if node.presence is not Presence.OVERDUE
+        or (not node.slots and may_return_with_data(layout, node))
+    ]
 
 
 def _give_up(layout: Layout, shard: Shard) -> Plan:
@@ -201,7 +207,10 @@ def _give_up(layout: Layout, shard: Shard) -> Plan:
             "or an empty one with its name",
         )
     if holders := possible_holders(layout):
-        return Plan(State.WAITING, f"{_listed(holders)} may have the data of {lost.label}")
+        text = f"{_listed(holders)} may have the data of {lost.label}"
+        if all(node.presence is Presence.OVERDUE for node in holders):
+            return Plan(State.BLOCKED, f"{text}; start them, or use 'clustrio cluster forget'")
+        return Plan(State.WAITING, text)
     idle = [node for node in layout.present if not layout.holds_slots(node)]
     if strays := [node for node in idle if node.facts.has_keys]:
         return Plan(State.BLOCKED, f"{_listed(strays)} may have the data of {lost.label}")
@@ -219,7 +228,9 @@ def _forget(layout: Layout) -> _Options:
         for node_id, node in layout.by_id.items()
         if node_id in layout.gone_ids and not node.slots and node_id not in followed
     ]
-    if layout.has_majority and not _orphaned(layout):
+    if _orphaned(layout):
+        gone = [node for node in gone if not may_return_with_data(layout, node)]
+    elif layout.has_majority:
         silent = [node for node in layout.present if node.presence >= Presence.LONG_SILENT]
         gone += [node for node in silent if layout.is_idle_spare(node)]
     first = next((node for node in layout.present if node.is_up), None)

@@ -202,6 +202,8 @@ class Planner:
                 self.plan = found
             else:
                 self.declaration = found
+                # The consent to found a cluster has served its purpose.
+                self._promise.release(self._promise.actor_id)
                 self._look_at_peers(now)
         elif not local.is_loading:
             # A cluster that was formed by hand keeps its form until it is given a shape.

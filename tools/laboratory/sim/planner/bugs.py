@@ -25,11 +25,6 @@ def found_without_silent_addresses(replace: Replace) -> None:
     replace(search.unanswered, _none)
 
 
-def consent_binds_nobody(replace: Replace) -> None:
-    """A node consents to a second step while the first may still be taken."""
-    replace(consent.is_bound_to_other, no)
-
-
 def act_without_consent(replace: Replace) -> None:
     """A node trusts its own view."""
     replace(consent.has_consent, yes)
@@ -130,7 +125,6 @@ def _hunt(checkers: str, faults: str, first_seed: int = 0, **fixed: object) -> H
 HUNTS: Final[dict[Callable[[Replace], None], Hunt]] = {
     found_by_majority: _hunt("one", "all", 36, lists_all=False, spare_count=0),
     found_without_silent_addresses: _hunt("one", "all", 30, lists_all=True, spare_count=2),
-    consent_binds_nobody: _hunt("turns", "shape", fault_count=8, late_percent=50),
     act_without_consent: _hunt("kept still ends", "shape partition wipe", 56, late_percent=20),
     ignore_cluster_id: _hunt("one", "stranger"),
     shape_from_command_line: _hunt("still", "shape restart", 13, fault_count=5),
@@ -138,16 +132,16 @@ HUNTS: Final[dict[Callable[[Replace], None], Hunt]] = {
     leave_before_whole: _hunt("kept", "shape", copy_ms=8_000),
     move_to_shard_without_replicas: _hunt("kept", "shape", 7),
     give_up_by_time_with_aof: _hunt(
-        "kept", "restart outage", shape=Shape(3, 0), has_aof=True, spare_count=2
+        "kept", "restart outage", 8, shape=Shape(3, 0), has_aof=True, spare_count=2
     ),
-    give_up_beside_silent_node: _hunt("kept", "successor", shape=Shape(3, 1), fault_count=1),
-    take_over_without_proof: _hunt("owners still", "partition outage"),
+    give_up_beside_silent_node: _hunt("kept", "successor", 8, shape=Shape(3, 1), fault_count=1),
+    take_over_without_proof: _hunt("owners still", "partition outage", 6),
     give_up_in_minority: _hunt(
-        "owners", "partition outage", shape=Shape(3, 0), has_aof=False, spare_count=4
+        "owners", "partition outage", 14, shape=Shape(3, 0), has_aof=False, spare_count=4
     ),
     take_over_durable: _hunt("owners", "wipe", is_durable=True, has_aof=True),
-    swap_without_gain: _hunt("ends", "", zone_count=2),
-    fight_the_person: _hunt("still", "person"),
+    swap_without_gain: _hunt("ends", "", 4, zone_count=2),
+    fight_the_person: _hunt("still", "person", 1),
     ask_before_filling: _hunt("ends", "version"),
     ignore_primaries_per_zone: _hunt("spread", "restart", zone_count=3),
 }

@@ -7,6 +7,7 @@ from typing import Final
 
 from attrs import define
 
+from .....gossip.members import BAN_MS
 from .....slots.shape import State, Step, Verb
 from .....slots.slotset import SlotSet
 from ..planting import planted
@@ -153,8 +154,13 @@ class Run:
         return declaration is not None and declaration.shape == self._shape
 
     def _help(self) -> None:
-        """Do what only a person can, if all that knew of the shape or of some slots are lost."""
+        """Do what only a person can, about lost nodes, and what only they knew."""
         world = self.world
+        first = world.nodes[0]
+        for record in list(first.known.values()):
+            if record.node_id not in world.by_id and not record.slots:
+                world.note(f"** clustrio cluster forget {record.name}")
+                first.forget(record.node_id, world.now + BAN_MS)
         if not self._has_declared_shape():
             self._declare()
         elif lost := world.nodes[0].unassigned():
