@@ -51,7 +51,7 @@ class Server:
         self.folder.mkdir(exist_ok=True)
         with (fleet.folder / f"{self.number}.log").open("ab") as log:
             self.process = fork_server([*words, *own], self.folder, log)
-        self.client = redis.Redis(
+        self.client: Any = redis.Redis(
             self.host, fleet.port, retry=_NEVER, socket_timeout=60, decode_responses=True
         )
 
@@ -120,6 +120,10 @@ class Fleet:
             self.servers.append(Server(self, len(self.servers)))
             self.servers[-1].start()
 
+    def kill(self) -> None:
+        for server in self.servers:
+            server.kill()
+
     def command(self, name: str, *words: object) -> Result:
         return admin(name, f"{self.servers[0].host}:{self.port}", *words)
 
@@ -177,7 +181,7 @@ def started(folder: Path, count: int, *words: str) -> Iterator[Fleet]:
         for each in reserved:
             stack.callback(each.release)
         fleet = Fleet(folder, [each.port for each in reserved], count, words)
-        stack.callback(lambda: [server.kill() for server in fleet.servers])
+        stack.callback(fleet.kill)
         fleet.add(count)
         yield fleet
 
@@ -219,8 +223,8 @@ def test_six_servers_form_a_cluster_heal_it_and_change_its_shape(tmp_path: Path)
         fleet.assert_shape(4, 2)
         assert fleet.keys() == KEYS
 
-        told = fleet.command("shape", "--shards", 3, "--wait", "--json").must().document
-        assert (told["state"], len(told["spares"])) == ("done", 2)
+        report = fleet.command("shape", "--shards", 3, "--wait", "--json").must().document
+        assert (report["state"], len(report["spares"])) == ("done", 2)
         assert all(server.is_ready for server in fleet.servers)
         for server in (fleet.servers.pop(), fleet.servers.pop()):
             keys_left = server.client.dbsize()

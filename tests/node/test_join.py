@@ -19,7 +19,8 @@ def test_it_changes_defaults_but_not_what_was_set() -> None:
     assert [(seed.host, seed.bus_port) for seed in config.cluster_join] == [
         *(("a", 0), ("b", 17_000), ("::1", 9_000))
     ]
-    assert (config.cluster_enabled, config.shutdown_on_sigterm) == (True, {"failover"})
+    assert config.cluster_enabled
+    assert config.shutdown_on_sigterm == {"failover"}
     assert isinstance(config.maxmemory, AutoSize)
     assert config.repl_diskless_sync_delay == 3
     assert loaded(config.rewrite("")).cluster_join == config.cluster_join

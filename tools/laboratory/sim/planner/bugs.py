@@ -135,7 +135,7 @@ HUNTS: Final[dict[Callable[[Replace], None], Hunt]] = {
         "kept", "restart outage", 8, shape=Shape(3, 0), has_aof=True, spare_count=2
     ),
     give_up_beside_silent_node: _hunt("kept", "successor", 8, shape=Shape(3, 1), fault_count=1),
-    take_over_without_proof: _hunt("owners still", "partition outage", 6),
+    take_over_without_proof: _hunt("owners still", "partition outage", 8),
     give_up_in_minority: _hunt(
         "owners", "partition outage", 14, shape=Shape(3, 0), has_aof=False, spare_count=4
     ),
