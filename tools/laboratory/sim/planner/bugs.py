@@ -127,10 +127,10 @@ HUNTS: Final[dict[Callable[[Replace], None], Hunt]] = {
     found_without_silent_addresses: _hunt("one", "all", 30, lists_all=True, spare_count=2),
     act_without_consent: _hunt("kept still ends", "shape partition wipe", 56, late_percent=20),
     ignore_cluster_id: _hunt("one", "stranger"),
-    shape_from_command_line: _hunt("still", "shape restart", 13, fault_count=5),
+    shape_from_command_line: _hunt("still", "shape restart", 36, fault_count=5),
     forget_at_once: _hunt("still", "restart"),
     leave_before_whole: _hunt("kept", "shape", copy_ms=8_000),
-    move_to_shard_without_replicas: _hunt("kept", "shape", 7),
+    move_to_shard_without_replicas: _hunt("kept", "shape", 17),
     give_up_by_time_with_aof: _hunt(
         "kept", "restart outage", 8, shape=Shape(3, 0), has_aof=True, spare_count=2
     ),
