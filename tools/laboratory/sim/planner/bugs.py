@@ -125,7 +125,16 @@ def _hunt(checkers: str, faults: str, first_seed: int = 0, **fixed: object) -> H
 HUNTS: Final[dict[Callable[[Replace], None], Hunt]] = {
     found_by_majority: _hunt("one", "all", 36, lists_all=False, spare_count=0),
     found_without_silent_addresses: _hunt("one", "all", 30, lists_all=True, spare_count=2),
-    act_without_consent: _hunt("kept still ends", "shape partition wipe", 56, late_percent=20),
+    act_without_consent: _hunt(
+        "kept still ends",
+        "shape partition wipe",
+        56,
+        late_percent=20,
+        fault_count=3,
+        has_aof=True,
+        copy_ms=500,
+        lists_all=True,
+    ),
     ignore_cluster_id: _hunt("one", "stranger"),
     shape_from_command_line: _hunt("still", "shape restart", 36, fault_count=5),
     forget_at_once: _hunt("still", "restart"),
