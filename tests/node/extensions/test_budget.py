@@ -34,6 +34,13 @@ def _one_megabyte(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(budget, "_BYTES_WITHOUT_MAXMEMORY", 1 << 20)
 
 
+def _load(node: MemoryNode, *requests: Sequence[Word]) -> None:
+    """Replay requests, since clients may not even send values that are too large for the budget."""
+    node.clock.is_replaying = True
+    assert not any(isinstance(reply, Failure) for reply in node.send(*requests))
+    node.clock.is_replaying = False
+
+
 # --- all commands, from their declarations -------------------------------------------------------
 
 _DOCUMENT = f'{{"a":[["{_LARGE}"]],"n":[{[*_MANY]}],"o":[{{"{_LARGE}":true}}]}}'
@@ -174,7 +181,7 @@ def _cost(node: MemoryNode, words: Sequence[Word]) -> tuple[int, int]:
 
 def _node_with(module: str) -> MemoryNode:
     node = unobserved_node()
-    assert not any(isinstance(reply, Failure) for reply in node.send(*_VALUES[module]))
+    _load(node, *_VALUES[module])
     node.call("CONFIG", "SET", "extension-time-limit", 2)
     return node
 
@@ -202,7 +209,7 @@ def test_memory_and_steps_are_bounded_for_all_commands(module: str) -> None:
 @_needs_re2
 def test_a_pattern_is_refused_before_its_worst_case_begins() -> None:
     node, text, pattern = MemoryNode(), "a" * 300_000, "a" + "[ab]{999}" * 3 + "c"
-    node.call("JSON.SET", "json", "$", f'["{text}"]')
+    _load(node, ("JSON.SET", "json", "$", f'["{text}"]'))
     node.call("ARSET", "array", 0, text)
     assert node.call("JSON.GET", "json", f'$[?@=~"{pattern}"]') == _TOO_SLOW
     assert node.call("ARGREP", "array", "-", "+", "RE", pattern) == _TOO_SLOW
@@ -231,7 +238,7 @@ def test_a_long_reply_is_an_error_or_exceeds_the_limit_of_the_output() -> None:
 
 def test_a_write_whose_reply_is_too_long_does_not_seem_to_have_failed() -> None:
     node = MemoryNode()
-    node.call("JSON.SET", "k", "$", f'["{_LARGE * 6}"]')
+    _load(node, ("JSON.SET", "k", "$", f'["{_LARGE * 6}"]'))
     assert node.receive(["JSON.ARRPOP", "k"]) == b""
     assert node.take_propagated()[-1] == [b"JSON.ARRPOP", b"k"]
 
@@ -254,7 +261,7 @@ def test_the_budget_follows_maxmemory() -> None:
 def test_a_write_is_refused_as_a_whole_but_never_when_it_is_replayed(words: Sequence[Word]) -> None:
     primary, replica = MemoryNode(extension_time_limit=0, maxmemory="1gb"), MemoryNode()
     for node in (primary, replica):
-        node.call("JSON.SET", "k", "$", _DOCUMENT)
+        _load(node, ("JSON.SET", "k", "$", _DOCUMENT))
     replica.call("CONFIG", "SET", "extension-time-limit", 1)
     before = replica.call("JSON.GET", "k")
     replica.take_propagated()
