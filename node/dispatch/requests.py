@@ -9,7 +9,7 @@ one.
 from typing import Final
 
 from ...slots.hashing import key_slot
-from ..core import ALL_WRITES, Loop
+from ..core import ALL_WRITES, Loop, note_input
 from ..data.database import Database
 from ..errors import INTERNAL, NO_MEMORY, CommandError, ProtocolError
 from ..resp.encoder import error
@@ -52,6 +52,7 @@ class RequestRunner:
         """Process bytes from a client; returns the bytes to send, if any."""
         session.last_request_ms = self._clock.now_ms
         self._records.input_bytes += len(data)
+        note_input(len(data))
         stream = session.stream
         if stream.held or session.backlog or session.wait is not None:
             stream.hold(data)

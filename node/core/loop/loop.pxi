@@ -568,6 +568,7 @@ cdef class Loop(Requests):
         """Run what a client has sent."""
         cdef size_t start = self.replies.size, done
         self.reads += 1
+        note_input(size)
         self.input_bytes += size
         client.received_bytes += size
         self.unsampled -= 1

@@ -9,13 +9,14 @@ piece needs no header. Whatever is larger than a page comes from `malloc`.
 """
 
 from posix.mman cimport MAP_ANONYMOUS, MAP_FAILED, MAP_PRIVATE, PROT_NONE, PROT_READ, PROT_WRITE
-from posix.mman cimport mmap, mprotect
+from posix.mman cimport mmap, mprotect, munmap
 from posix.resource cimport RLIMIT_AS, getrlimit, rlimit
 
 from .store.pages import PageUse
 
 cdef extern from *:
     """
+    #include <stdlib.h>
     #include <sys/mman.h>
     #include <unistd.h>
     #ifdef __linux__
@@ -26,6 +27,13 @@ cdef extern from *:
         mmap(at, size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_FIXED, -1, 0)
     #define avoid_huge_pages(at, size)
     #endif
+
+    static int can_allocate(size_t size) {
+        void *volatile at = malloc(size);  /* or the compiler would assume that it succeeds */
+        int is_granted = at != NULL;
+        free(at);
+        return is_granted;
+    }
 
     #ifdef __SANITIZE_ADDRESS__
     #include <sanitizer/asan_interface.h>
@@ -57,6 +65,7 @@ cdef extern from *:
     enum: GUARD_BYTES, MAP_NORESERVE, _SC_PAGESIZE, _SC_PHYS_PAGES
     void discard(void *at, size_t size)
     void avoid_huge_pages(void *at, size_t size)
+    bint can_allocate(size_t size)
     void forbid(void *at, size_t size)
     void permit(void *at, size_t size)
     size_t permitted(void *at, size_t most)
@@ -113,6 +122,8 @@ cdef struct Heap:
     # The pages without any piece, and whether the system has refused to grant more.
     size_t empty
     bint is_short
+    # The bytes that have been received since the reserve was checked.
+    size_t unchecked
 
 cdef Heap HEAP
 cdef Size SIZES[SIZE_COUNT]
@@ -243,6 +254,25 @@ cdef bint grant_pages(size_t count, size_t reserve) noexcept:
     forbid(at, count << PAGE_BITS)
     HEAP.granted += count
     return True
+
+
+cdef bint has_reserve() noexcept:
+    """Whether there is room for what lies outside the pages: large values and Python's objects."""
+    cdef size_t size = (RESERVE_PAGES // 2) << PAGE_BITS
+    cdef void *at = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0)
+    if at != MAP_FAILED:
+        munmap(at, size)
+        return True
+    # Not the first choice: once glibc has unmapped such a block, it keeps more free memory.
+    return can_allocate(size)
+
+
+cpdef void note_input(size_t size) noexcept:
+    """What clients send may end up outside the pages, so check the reserve before it is used up."""
+    HEAP.unchecked += size
+    if HEAP.unchecked > (RESERVE_PAGES // 8) << PAGE_BITS:
+        HEAP.unchecked = 0
+        HEAP.is_short |= not has_reserve()
 
 
 cdef Page *add_page(Size *size) noexcept:
@@ -409,7 +439,8 @@ def mark_pages(size_t start, size_t count):
 
 
 def has_memory():
-    if HEAP.is_short and (HEAP.empty >= GROWTH_PAGES or grant_pages(GROWTH_PAGES, RESERVE_PAGES)):
+    if HEAP.is_short and has_reserve() and (
+            HEAP.empty >= GROWTH_PAGES or grant_pages(GROWTH_PAGES, RESERVE_PAGES)):
         HEAP.is_short = False
     return not HEAP.is_short
 

@@ -41,6 +41,10 @@ def mark_pages(start: int, count: int) -> int:
     return 0
 
 
+def note_input(size: int) -> None:
+    """Count bytes from a client; after some, the system is asked whether it still has a reserve."""
+
+
 def has_memory() -> bool:
     """False while the system refuses more pages. The last ones are for commands that have begun."""
     return True

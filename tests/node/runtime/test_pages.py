@@ -52,12 +52,16 @@ def test_the_limit_holds_when_sizes_and_types_change() -> None:
         wait_for(lambda: trial.grown_bytes() < 10 * MB)
 
 
+def _grant_only(pid: int, more_bytes: int) -> None:
+    found = re.search(r"VmData:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
+    assert found is not None
+    limit = int(found[1]) * 1024 + more_bytes
+    resource.prlimit(pid, resource.RLIMIT_DATA, (limit, resource.RLIM_INFINITY))
+
+
 def test_writes_are_refused_while_the_system_grants_no_memory() -> None:
     with start_clustrio("--save", "") as server, client_of(server) as client:
-        found = re.search(r"VmData:\s*(\d+)", Path(f"/proc/{server.pid}/status").read_text())
-        assert found is not None
-        limit = int(found[1]) * 1024 + 40 * MB
-        resource.prlimit(server.pid, resource.RLIMIT_DATA, (limit, resource.RLIM_INFINITY))
+        _grant_only(server.pid, 40 * MB)
         element = b"x" * 3000
         for number in count():
             reply = client.call("RPUSH", f"list{number // 10}", *[element] * 20)
@@ -74,3 +78,18 @@ def test_writes_are_refused_while_the_system_grants_no_memory() -> None:
         assert client.call("LINDEX", "list0", -1).value == element
         client.call("DEL", *(f"list{each}" for each in range(10)))
         wait_for(lambda: client.call("SET", "a", 1).value == b"OK")
+
+
+@pytest.mark.parametrize("maxmemory", ["0", "1gb"])
+@pytest.mark.parametrize("name", ["SET", "RPUSH", "ARINSERT"])
+def test_large_values_are_refused_in_time_too(name: str, maxmemory: str) -> None:
+    value = b"x" * 500_000
+    with start_clustrio("--maxmemory", maxmemory) as server, client_of(server) as client:
+        client.call(name, "first", value)
+        _grant_only(server.pid, 60 * MB)
+        for number in count():
+            if "OOM" in str(client.call(name, f"key{number}", value).value):
+                break
+        assert client.call("DBSIZE").value == 1 + number > 40
+        client.call("FLUSHALL")
+        wait_for(lambda: "OOM" not in str(client.call(name, "again", value).value))
