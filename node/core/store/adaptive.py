@@ -100,6 +100,11 @@ class Adaptive:
         whole = int(self.ticks)
         self.now = (whole & _TICK_MASK) << 4
 
+    def count_of(self, stamp: int) -> int:
+        """What OBJECT FREQ shows. A key in constant use stays young, and must not seem unused."""
+        count: int = stamp & 15
+        return 1 if count == 0 and self._age_of(stamp) < _YOUNG else count
+
     def stamp_after_use(self, stamp: int, can_be_evicted: bool) -> int:
         """Record a request for a key."""
         age: int = self._age_of(stamp)

@@ -37,7 +37,7 @@ cdef class AccessStats(Table):
         """The access counter after its decay."""
         cdef uint32_t stamp = entry.use >> 8, counter = stamp & LFU_MAX, decay = 0
         if self.adaptive is not None:
-            return LFU_START + (stamp & 15)
+            return LFU_START + self.adaptive.count_of_in_c(stamp)
         if self.lfu_decay_minutes > 0:
             decay = (<uint32_t>(self.clock.now_ms // 60000) - (stamp >> 8)) & 0xFFFF
             decay //= <uint32_t>self.lfu_decay_minutes

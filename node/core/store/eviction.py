@@ -157,7 +157,7 @@ class AccessStats:
             return 0
         stamp = self._stamps.get(key, self._first_stamp())
         if self.adaptive is not None:
-            return LFU_START + (stamp & 15)
+            return LFU_START + self.adaptive.count_of(stamp)
         minutes = ((self.clock.now_ms // 60_000) - (stamp >> 8)) & 0xFFFF
         decay = minutes // self.lfu_decay_minutes if self.lfu_decay_minutes else 0
         return max(0, (stamp & LFU_MAX) - decay)

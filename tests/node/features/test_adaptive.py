@@ -106,13 +106,21 @@ def test_uses_are_counted_but_not_in_quick_succession_and_survive_eviction() -> 
     node.call("SET", "key", VALUE)
     for count in range(3):
         node.send(*[("GET", "key")] * 5)
-        assert node.call("OBJECT", "FREQ", "key") == count
+        assert node.call("OBJECT", "FREQ", "key") == max(1, count)
         node.send(*(("SET", f"{count}:{n}", VALUE) for n in range(10)))
     node.send(("SET", "key", "new"), ("TTL", "key"), ("TYPE", "key"), ("SCAN", 0, "COUNT", 999))
     assert node.call("OBJECT", "FREQ", "key") == 2
     node.send(("DEL", "key"), ("SET", "key", VALUE))
     assert node.call("OBJECT", "FREQ", "key") == 2
     assert isinstance(node.call("OBJECT", "IDLETIME", "key"), Failure)
+
+
+def test_only_a_key_that_has_been_left_alone_shows_no_use() -> None:
+    node = cache_node("allkeys-adaptive", 200_000)
+    node.send(("SET", "busy", VALUE), ("SET", "idle", VALUE))
+    for number in range(30):
+        node.send(("SET", number, VALUE), ("GET", "busy"))
+    assert [node.call("OBJECT", "FREQ", key) for key in ("busy", "idle")] == [1, 0]
 
 
 def test_counts_travel_as_counters_of_lfu() -> None:
