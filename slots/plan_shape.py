@@ -259,7 +259,9 @@ def _is_free(layout: Layout, node: Member, *, is_urgent: bool) -> bool:
     if node.is_primary:
         return layout.is_alone(node) and not node.facts.has_keys
     if layout.is_durable:
-        return False
+        # Only a shard that has lost its primary before it got any slots lets its members go.
+        is_empty = not (shard.primary.slots or node.facts.has_keys)
+        return is_empty and shard.primary.node_id in layout.gone_ids
     if shard.primary.slots:
         # One that is still copying has only just come, in exchange for another.
         return node.is_whole and shard in layout.kept and is_surplus(layout, shard, node)

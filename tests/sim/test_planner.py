@@ -14,6 +14,12 @@ def test_clusters_keep_their_promises_and_reach_their_shape(seed: int) -> None:
     assert [each.line for each in outcomes if each.verdict is not Verdict.OK] == []
 
 
+@pytest.mark.parametrize("seed", [0, 774])
+def test_seeds_that_have_failed_before(seed: int) -> None:
+    """A removed spare delayed a lost shard for ever; an empty durable shard kept its replica."""
+    assert Run(draw(seed, None, {})).go().verdict is Verdict.OK
+
+
 def test_a_seed_determines_its_run() -> None:
     first, second = (Run(draw(7, None, {})) for _ in range(2))
     assert first.go().line == second.go().line
