@@ -21,6 +21,7 @@ from typing import Final
 
 from . import events, reasons
 from .limits import MAX_PORT
+from .links import note_failure
 from .members import note_replicas, remove_node
 from .messages import Header, Heartbeat, Meet, NodeFlag, NodeId
 from .state import Link, Node
@@ -138,7 +139,7 @@ def on_wrong_identity(turn: GossipTurn, node: Node, found: str) -> None:
     turn.close_link(node.link, reasons.LinkLoss.WRONG_IDENTITY)
     turn.state.flag(node, NodeFlag.NOADDR)
     node.ip, node.port, node.pport, node.cport = "", 0, 0, 0
-    turn.state.await_answer(node, turn.now)
+    note_failure(turn, node)
     turn.save()
 
 

@@ -294,6 +294,9 @@ def _learn_address(turn: GossipTurn, node: Node, entry: messages.GossipEntry) ->
         return
     if not node.is_failing and not node.flags & messages.NodeFlag.NOADDR:
         return
+    if node.flags & messages.NodeFlag.NOADDR and turn.now < (node.connect_at or 0):
+        # Others may still name the address at which we have just found another node.
+        return
     if (node.ip, node.port, node.pport, node.cport) != (
         entry.ip,
         entry.port,

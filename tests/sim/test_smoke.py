@@ -25,7 +25,8 @@ def test_seeds_keep_all_promises(first: int) -> None:
 
 @pytest.mark.slow
 def test_crashes_and_firewalls_keep_all_promises() -> None:
-    for seed in range(40):
+    # In the last one, two nodes swap their addresses, and the others spread the old ones.
+    for seed in (*range(40), 18483):
         outcome = Run(crash_options(seed, {})).go()
         assert outcome.verdict is Verdict.OK, f"{outcome.line}\n{outcome.details}"
 
