@@ -151,9 +151,9 @@ def test_a_name_that_nothing_uses_is_found(case: str, tmp_path: Path) -> None:
 
 def test_folders_must_not_import_each_other(tmp_path: Path) -> None:
     files = {
-        "tools/up/a.py": DOC + "from ..cli import b\n",
-        "tools/cli/b.py": DOC,
-        "tools/cli/c.py": DOC + "from ..up import a\n",
+        "tools/up/a.py": DOC + "from ..plan import b\n",
+        "tools/plan/b.py": DOC,
+        "tools/plan/c.py": DOC + "from ..up import a\n",
     }
     (found,) = _broken(tmp_path, files)
-    assert "tools/up <- tools/cli" in found
+    assert "tools/up <- tools/plan" in found

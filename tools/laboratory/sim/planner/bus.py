@@ -6,7 +6,8 @@ late, and a forgotten node is banned. It sends no heartbeats, which is why it is
 """
 
 from collections import deque
-from typing import TYPE_CHECKING, Final
+from collections.abc import Mapping
+from typing import Final, Protocol
 
 from attrs import define
 
@@ -15,9 +16,6 @@ from .....gossip.planner.messages import Message, SilentNode
 from .....slots.address import Address
 from .....slots.shape import Place
 from .....slots.slotset import SlotSet
-
-if TYPE_CHECKING:
-    from .world import World
 
 NO_SLOTS: Final = SlotSet()
 NOWHERE: Final = Address("", 0)
@@ -46,10 +44,25 @@ class Link:
     ends_at: int | None = None
 
 
+class Network(Protocol):
+    """What the bus needs of the world."""
+
+    now: int
+    timeout_ms: int
+    link_count: int
+    all_slots: SlotSet
+    links: dict[int, Link]
+    forgotten_ids: set[str]
+
+    @property
+    def by_id(self) -> Mapping[str, "BusNode"]: ...
+    def on_link(self, opener: "BusNode", acceptor: "BusNode") -> None: ...
+
+
 class BusNode:
     """A node with one id, which lasts as long as its disk."""
 
-    def __init__(self, world: "World", node_id: str, name: str, place: Place) -> None:
+    def __init__(self, world: Network, node_id: str, name: str, place: Place) -> None:
         self.world = world
         self.node_id, self.name, self.place = node_id, name, place
         self.myself = Record(node_id, node_id, NOWHERE, name)
@@ -178,7 +191,7 @@ class BusNode:
 
     def add(self, other: "BusNode") -> None:
         """Learn of a node, or of its new address."""
-        self.world.checks.on_link(self, other)
+        self.world.on_link(self, other)
         self._banned_until.pop(other.node_id, None)
         self._record(other.node_id).address = other.myself.address
 

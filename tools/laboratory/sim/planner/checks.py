@@ -12,17 +12,13 @@
 """
 
 from collections import Counter
-from typing import TYPE_CHECKING
 
 from .....gossip.planner.messages import Consent
 from .....slots.shape import Shape, State, Step, Verb, closeness
 from .....slots.slotset import SlotSet
 from ..verdict import NotConverged, Violation
 from .bus import BusNode
-from .node import Node
-
-if TYPE_CHECKING:
-    from .world import World
+from .node import Node, Surroundings
 
 
 class SplitError(Exception):
@@ -32,7 +28,7 @@ class SplitError(Exception):
 class Checks:
     """What has happened so far, as far as it excuses anything."""
 
-    def __init__(self, world: "World") -> None:
+    def __init__(self, world: Surroundings) -> None:
         self._world = world
         #: Without those that forget nodes, which may be due long after all others.
         self.step_count = 0

@@ -4,28 +4,58 @@ The data is the set of slots whose keys a node has. A restart keeps it, and only
 command destroys it. Copies, moves and changes of roles take time, and fail if a node is lost.
 """
 
-from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, Protocol
 
 from .....gossip.members import BAN_MS
 from .....gossip.planner.core import Planner
 from .....gossip.planner.host import Local, Settings
 from .....gossip.planner.messages import Consent, Declaration, Message, Probe
 from .....slots.address import Address
-from .....slots.shape import Facts, Place, Step, Verb
+from .....slots.plan_shape import View
+from .....slots.shape import Facts, Place, Plan, State, Step, Verb
 from .....slots.slotset import SlotSet
-from .bus import NO_SLOTS, BusNode
-
-if TYPE_CHECKING:
-    from .world import World
+from .bus import NO_SLOTS, BusNode, Network
+from .swarm import Options
 
 _LOAD_MS: Final = 500
+
+
+class Observer(Protocol):
+    """Checks what the nodes do."""
+
+    def on_consent(self, actor_id: str, consent: Consent) -> None: ...
+    def on_found(self, founder: "Node") -> None: ...
+    def on_step(self, node: "Node", step: Step) -> None: ...
+
+
+class Surroundings(Network, Protocol):
+    """What a node and the checks need of the world."""
+
+    options: Options
+    epoch: int
+    nodes: dict[int, "Node"]
+    at: dict[Address, "Node"]
+    probes: list[tuple["Node", Planner, Address, Probe]]
+
+    @property
+    def by_id(self) -> Mapping[str, "Node"]: ...
+    @property
+    def checks(self) -> Observer: ...
+    def note(self, text: str) -> None: ...
+    def is_on_time(self) -> bool: ...
+    def count(self, message: Message, receiver_count: int) -> None: ...
+    def decider(self, node: "Node") -> Callable[[View], Plan]: ...
+    def resolve(self) -> list[Address]: ...
+    def is_in(self, *states: State) -> bool: ...
 
 
 class Node(BusNode):
     """The `Host` of a planner."""
 
-    def __init__(self, world: "World", node_id: str, name: str, place: Place) -> None:
+    world: Surroundings
+
+    def __init__(self, world: Surroundings, node_id: str, name: str, place: Place) -> None:
         super().__init__(world, node_id, name, place)
         self.declaration: Declaration | None = None
         self.data = NO_SLOTS

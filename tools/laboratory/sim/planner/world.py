@@ -13,7 +13,7 @@ from .....slots.address import Address
 from .....slots.plan_shape import View, next_step
 from .....slots.shape import Place, Plan, State, Verb
 from .....slots.slotset import SlotSet
-from .bus import Link
+from .bus import BusNode, Link
 from .checks import Checks
 from .node import Node
 from .swarm import Options
@@ -25,7 +25,7 @@ _STRANGERS: Final = Declaration(1, "stranger", "another cluster", None)
 class World:
     """In each round, each node takes in its messages and ticks, in a random order."""
 
-    timeout_ms: Final = 3_000
+    timeout_ms = 3_000
 
     def __init__(self, options: Options) -> None:
         self.options = options
@@ -46,7 +46,7 @@ class World:
         self.other_version_ids: set[str] = set()
         self.forgotten_ids: set[str] = set()
         self.lines: list[str] = []
-        self.checks = Checks(self)
+        self.checks: Checks = Checks(self)
         self._places: list[Place] = []
         self._address_count = 0
         # The function is pure, so nodes with equal views can share its result.
@@ -54,6 +54,9 @@ class World:
 
     def note(self, text: str) -> None:
         self.lines.append(f"{self.now:>8} {text}")
+
+    def on_link(self, opener: BusNode, acceptor: BusNode) -> None:
+        self.checks.on_link(opener, acceptor)
 
     def is_on_time(self) -> bool:
         return 100 * self.rng.random() >= self.options.late_percent
