@@ -1,4 +1,4 @@
-"""Draws the chart of the first page from the figures that the page of benchmarks records."""
+"""Draws the charts of costs and of misses from the figures that their pages record."""
 
 import re
 import sys
@@ -9,6 +9,10 @@ from .. import ROOT
 from . import write_or_check
 
 _FOLDER: Final = ROOT / "tools" / "dev" / "bench"
+_EVICTION: Final = ROOT / "docs" / "pages" / "cache" / "eviction.md"
+#: A bar has a label, the figure of the others, and ours. A part has a title, a unit and bars.
+Bar = tuple[str, float, float]
+Part = tuple[str, str, list[Bar]]
 #: For each part: its title, its unit, and its bars. A bar has a label, the name of a row of a table
 #: with the columns "the best other" and "Clustrio", and its place among the figures of that row.
 #: Commands that are slower than elsewhere belong here, too.
@@ -63,23 +67,36 @@ def recorded(page: str) -> Mapping[str, list[tuple[float, float]]]:
 
 
 def chart(page: str) -> str:
-    """The picture: each bar is our figure divided by that of the best other server."""
+    """CPU and memory beside the best other server."""
     rows = recorded(page)
     parts = [
         (title, unit, [(label, *rows[row][place]) for label, row, place in bars])
         for title, unit, bars in _PARTS
     ]
+    legend = "The line is the best of Redis and Valkey. Shorter is better."
+    return _draw(parts, "CPU and memory", legend)
+
+
+def misses_chart(page: str) -> str:
+    """The adaptive policy beside the better LRU of the others, with a tenth of the data."""
+    rows = re.findall(r"^\| (\w+) \| 10 % \| \S+ \| (\S+) \| (\S+) \| \S+ \| (\S+) \|$", page, re.M)
+    bars = [(name, min(map(float, others)), float(own)) for name, *others, own in rows]
+    legend = "The line is LRU in Redis or Valkey. Shorter is better."
+    return _draw([("Misses with a tenth of the data", "%", bars)], "Misses", legend)
+
+
+def _draw(parts: list[Part], subject: str, legend: str) -> str:
+    """Each bar is our figure divided by that of the others."""
     scale = _BARS_WIDTH / max(own / other for _, _, bars in parts for _, other, own in bars)
     shapes: list[str] = []
     top = _MARGIN
     for title, unit, bars in parts:
         shapes += _part(title, unit, bars, top, scale)
         top += (len(bars) + 1) * _ROW_HEIGHT + _MARGIN
-    legend = "The line is the best of Redis and Valkey. Shorter is better."
     height = top + _ROW_HEIGHT + _MARGIN // 2
     lines = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{_WIDTH}" height="{height}" '
-        f'viewBox="0 0 {_WIDTH} {height}" role="img" aria-label="CPU and memory. {legend}">',
+        f'viewBox="0 0 {_WIDTH} {height}" role="img" aria-label="{subject}. {legend}">',
         _STYLE,
         f'<rect class="paper" width="{_WIDTH}" height="{height}" rx="12"/>',
         *shapes,
@@ -89,9 +106,7 @@ def chart(page: str) -> str:
     return "\n".join(lines)
 
 
-def _part(
-    title: str, unit: str, bars: list[tuple[str, float, float]], top: int, scale: float
-) -> Iterator[str]:
+def _part(title: str, unit: str, bars: list[Bar], top: int, scale: float) -> Iterator[str]:
     ours, theirs = _WIDTH - 90, _WIDTH - _MARGIN
     yield _text("title", _MARGIN, top, f"{title}, in {unit}")
     yield _text("end", ours, top, "Clustrio")
@@ -112,5 +127,8 @@ def _text(classes: str, x: int, top: int, words: str) -> str:
 
 
 if __name__ == "__main__":
-    picture = chart((_FOLDER / "README.md").read_text(encoding="utf-8"))
-    sys.exit(write_or_check(_FOLDER / "chart.svg", picture, sys.argv[1:], __spec__.name))
+    pictures = {
+        _FOLDER / "chart.svg": chart((_FOLDER / "README.md").read_text(encoding="utf-8")),
+        _EVICTION.with_suffix(".svg"): misses_chart(_EVICTION.read_text(encoding="utf-8")),
+    }
+    sys.exit(max(write_or_check(*each, sys.argv[1:], __spec__.name) for each in pictures.items()))
