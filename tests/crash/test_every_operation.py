@@ -151,7 +151,7 @@ def test_a_snapshot_is_the_old_one_or_the_new_one(order: str, fault: str, tmp_pa
         reply = node.call(order)
         node.call("SET", "key:1", "changed afterwards")
         await node.wait_for_run()
-        if isinstance(reply, str) and not node.machine.persistence.snapshots.last_failed:
+        if type(reply) is str and not node.machine.persistence.snapshots.last_failed:
             tell("2")
 
     async def first(node: Node, tell: Callable[[str], None]) -> None:
