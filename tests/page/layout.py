@@ -18,7 +18,8 @@ def check_layout(browser: Browser, width: int, scheme: str) -> None:
     browser.resize(width, 900)
     browser.prefer(prefers_color_scheme=scheme)
     browser.wait("new Promise(done => requestAnimationFrame(() => done(true)))")
-    assert browser.evaluate("document.documentElement.scrollWidth") <= width
+    # A busy browser may need more than one frame to draw the ring anew.
+    browser.wait(f"document.documentElement.scrollWidth <= {width}")
     # Every node is inside the picture, and nothing lies on the tools.
     outside = browser.evaluate(
         """(() => { const ring = document.querySelector('#ring').getBoundingClientRect();

@@ -14,7 +14,10 @@ export class Live {
   constructor(onChange) {
     this.onChange = onChange;
     this.token = readToken();
-    document.getElementById('views').hidden = false;
+    // Only a live cluster has the other view, so the simulator must not link to it.
+    const views = document.getElementById('views');
+    ['./', 'data/'].forEach((path, i) => (views.children[i].href = path));
+    views.hidden = false;
     this.log = [];
     this.last = 0;
     this.offset = null;
