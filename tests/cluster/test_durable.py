@@ -196,7 +196,7 @@ def test_a_replica_that_stayed_in_the_mode_joins_the_next_shard_of_its_primary()
 
 
 def test_a_durable_shard_beside_redis_nodes() -> None:
-    redis = dict.fromkeys((1, 2, 4, 5), "redis-server")
+    redis = dict.fromkeys((2, 3, 5, 6), "redis-server")
     with LocalCluster(
         primaries=3, replicas=1, mode="processes", options=DURABLE, server=redis
     ) as cluster:

@@ -69,7 +69,7 @@ def test_a_broken_promise_is_1(capsys: pytest.CaptureFixture[str]) -> None:
 
 @pytest.mark.slow
 def test_a_cluster_that_does_not_heal_is_3(capsys: pytest.CaptureFixture[str]) -> None:
-    assert main(["sim", "--seed", "105", "--bug", "keep_sub_replicas"]) == 3
+    assert main(["sim", "--seed", "17", "--bug", "keep_sub_replicas"]) == 3
     assert "STUCK in phase liveness" in capsys.readouterr().out
 
 
