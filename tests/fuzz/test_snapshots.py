@@ -154,6 +154,8 @@ class _Story:
         if self._import is not None:
             self._import.reveal()
             self._import = None
+            # A time series learns its new name from this.
+            self.keyspace.effects.deliver()
             return
         # Nobody else uses this slot, so a file has each key once.
         tag = b"{%d}" % self.random.getrandbits(30)
