@@ -1,5 +1,6 @@
 """Full disks: each kind of node refuses or ends as it must, and is well when there is room."""
 
+import gc
 from itertools import count
 
 import pytest
@@ -96,3 +97,18 @@ def test_a_full_disk_stays_so_over_a_restart(cluster: LocalCluster) -> None:
     cluster.free_disk()
     cluster.restart(node)
     cluster.wait_for_ok()
+
+
+def test_a_thread_that_gives_up_abandons_no_tasks() -> None:
+    def give_up() -> None:
+        options = {"appendonly": "yes", "appendfsync": "always"}
+        with LocalCluster(3, 0, mode="threads", options=options) as cluster:
+            node = cluster.primary_of("key")
+            cluster.fill_disk(node)
+            with pytest.raises(OSError, match=r"closed|reset"):
+                node.call("SET", "key", "value")
+            cluster.wait_for(lambda: not node.is_running, "the node ends")
+
+    give_up()
+    # Abandoned tasks complain when they are collected, and warnings are errors.
+    gc.collect()

@@ -93,6 +93,7 @@ class DataPlane(DataPlaneBase):
         self._wakeup: Wakeup | None = None
         #: Whether clients are served at all.
         self.is_running = False
+        self._idle_failure: BaseException | None = None
         #: Whether trio has nothing to do, so that the loop waits for everything: see `idle.py`.
         self.is_idle = False
         #: The session whose command is running.
@@ -184,24 +185,30 @@ class DataPlane(DataPlaneBase):
         self.is_running = True
         # Later, there may be no free descriptors for it.
         self._wakeup = wakeup = Wakeup(self)
-        scheduler = self.scheduler
         try:
-            while True:
-                self._ensure_next_pass()
-                await trio.lowlevel.wait_readable(self.poller.fileno())
-                scheduler.start_slice()
-                while self.serve_until(scheduler.slice_ends_ns):
-                    if monotonic_ns() < scheduler.slice_ends_ns:
-                        continue
-                    if not scheduler.waiting:
-                        break  # If the other tasks have nothing to do, `serve_idle` continues.
-                    # The event that would bring us back would look like a request, and hide a gap.
-                    await trio.lowlevel.checkpoint()
-                    scheduler.start_slice()
+            with trio.CancelScope() as self._running:
+                await self._serve_forever()
+            if self._idle_failure is not None:
+                raise self._idle_failure
         finally:
             self.is_running = False
             self._wakeup = None
             wakeup.close()
+
+    async def _serve_forever(self) -> None:
+        scheduler = self.scheduler
+        while True:
+            self._ensure_next_pass()
+            await trio.lowlevel.wait_readable(self.poller.fileno())
+            scheduler.start_slice()
+            while self.serve_until(scheduler.slice_ends_ns):
+                if monotonic_ns() < scheduler.slice_ends_ns:
+                    continue
+                if not scheduler.waiting:
+                    break  # If the other tasks have nothing to do, `serve_idle` continues.
+                # The event that would bring us back would look like a request, and hide a gap.
+                await trio.lowlevel.checkpoint()
+                scheduler.start_slice()
 
     def serve_idle(self, others: int, seconds: float, idle_s: Callable[[], float]) -> None:
         """Serve clients until the time is over or a task of trio has something to do.
@@ -218,6 +225,10 @@ class DataPlane(DataPlaneBase):
                 if left is None or not (any(left) or self._loop.has_called or wants_gap):
                     return
                 seconds = idle_s()
+        except BaseException as failure:
+            # If its clock failed, trio would abandon all tasks. So `run` raises this instead.
+            self._idle_failure, self.is_running = failure, False
+            self._running.cancel()
         finally:
             self.remove_reader(others)
             self.is_idle = False
