@@ -166,6 +166,7 @@ def _learn(turn: GossipTurn, link: Link, sender: Node, message: messages.Heartbe
     else:
         sender.flags &= ~messages.NodeFlag.EXTENSIONS_SUPPORTED
     refusal.note_heartbeat(sender, header)
+    link.has_planner = bool(header.message_flags & messages.MessageFlag.HAS_PLANNER)
     _learn_topology(turn, link, sender, header)
     if turn.state.withheld:
         open_slots.settle(turn, sender, header)

@@ -5,9 +5,9 @@
   never a string of zeros.
 * A slot bitmap is a `bytes` object of length 2048; slot `s` is bit `s % 8` of byte `s // 8`.
 * Times on the wire are whole Unix seconds, with names that end in `_s`. Epochs fit into 63 bits.
-* Every message has a `Header` in which the sender describes itself, except for `Publish` and
-  `Ignored` messages that arrive with Valkey's 16-byte light header. That one does not name the
-  sender, so the receiver knows it only by the link.
+* Every message has a `Header` in which the sender describes itself, except for `Publish`,
+  `PlanMessage` and `Ignored` messages with Valkey's 16-byte light header. That one does not name
+  the sender, so the receiver knows it only by the link.
 """
 
 import enum
@@ -120,6 +120,8 @@ class MessageFlag:
     FORCEACK: Final = 2
     #: Extensions follow the gossip section, or the sender at least understands them.
     EXT_DATA: Final = 4
+    #: Only in Clustrio, see `planning`: the sender has a planner, and reads its light messages.
+    HAS_PLANNER: Final = 32
     #: Only in Clustrio, see `refusal`: the sender does not want to be suspected before the timeout.
     PREFERS_RESTART: Final = 64
     #: Likewise. In a heartbeat: the sender follows that rule. In a FAIL: the failure is early.
@@ -309,7 +311,7 @@ class MfStart:
 class PlanMessage:
     """A message between the planners of `cluster-join`, in the same form as `ShardMessage`."""
 
-    header: Header
+    header: Header | None
     text: bytes
 
 

@@ -93,6 +93,8 @@ def flags_for(turn: GossipTurn, receiver: Node | None) -> int:
         flags |= MessageFlag.ON_REFUSAL
         if turn.config.prefers_restart:
             flags |= MessageFlag.PREFERS_RESTART
+    if turn.config.has_planner:
+        flags |= MessageFlag.HAS_PLANNER
     manual = turn.state.manual
     if manual is not None and receiver is not None and is_paused_for(manual, receiver):
         flags |= MessageFlag.PAUSED

@@ -2,6 +2,9 @@
 
 Its messages pass through here unread. A *probe* is one of them on a link of its own, which belongs
 to no member: so a node can ask who is at an address without letting it into the cluster.
+
+Most of its messages are a tenth as long as the header of the bus, so planners send them to each
+other with the light one. Redis would close the link, so probes and other nodes get the full one.
 """
 
 from . import commands, reasons
@@ -31,28 +34,31 @@ def probe(turn: GossipTurn, request: commands.ProbeAddress) -> commands.Answer:
 
 
 def send(turn: GossipTurn, request: commands.SendPlanMessage) -> commands.Answer:
-    message = PlanMessage(turn.header(), request.text)
+    full, light = PlanMessage(turn.header(), request.text), PlanMessage(None, request.text)
     for link_id in request.link_ids:
         if (link := turn.state.links.get(link_id)) is not None:
-            turn.send_on(link, message)
+            turn.send_on(link, light if link.has_planner else full)
     return commands.Done()
 
 
 def on_message(turn: GossipTurn, link: Link, message: PlanMessage) -> None:
     """Pass a message on, with what its link proves about the sender."""
     header, node = message.header, link.node
-    if link.probe is not None:
-        ip, cport = link.probe.ip, link.probe.cport
+    if header is None:
+        # Only a heartbeat of the member that was expected on this link sets the flag.
+        if link.is_inbound or node is None or not link.has_planner:
+            return
+        ip, cport, sender = "", 0, node.node_id
+    elif link.probe is not None:
+        ip, cport, sender = link.probe.ip, link.probe.cport, header.sender
         turn.close_link(link, reasons.LinkLoss.REMOVED)
     elif link.is_inbound:
-        ip, cport = maybe_address(header.ip) or link.peer_ip, header.cport
+        ip, cport, sender = maybe_address(header.ip) or link.peer_ip, header.cport, header.sender
     elif node is not None and node.node_id == header.sender:
-        ip, cport = "", 0
+        ip, cport, sender = "", 0, node.node_id
     else:
         return
-    turn.change(
-        DeliverPlanMessage(header.sender, link.link_id, link.is_inbound, ip, cport, message.text)
-    )
+    turn.change(DeliverPlanMessage(sender, link.link_id, link.is_inbound, ip, cport, message.text))
 
 
 def learn_silent(turn: GossipTurn, request: commands.LearnSilent) -> commands.Answer:

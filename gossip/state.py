@@ -80,6 +80,7 @@ class Link:
     invited_at: int | None = None  # When this node last sent a MEET.
     #: What an outbound link without a node is for; see `planning`.
     probe: ProbeAddress | None = None
+    has_planner: bool = False  # Whether the last heartbeat on this link said so of its sender.
 
 
 @define(eq=False)

@@ -380,10 +380,11 @@ def _decode_mfstart(header: Header, frame: bytes) -> MfStart:
     return MfStart(header)
 
 
-def _decode_module(header: Header, frame: bytes) -> ShardMessage | PlanMessage | Ignored:
-    message = _ignored_module(header, frame, limits.HEADER_BYTES)
+def _decode_module(header: Header | None, frame: bytes) -> ShardMessage | PlanMessage | Ignored:
+    start = limits.LIGHT_HEADER_BYTES if header is None else limits.HEADER_BYTES
+    message = _ignored_module(header, frame, start)
     module_id, _length, type_number = _MODULE.unpack_from(message.body)
-    if (module_id, type_number) == (_MODULE_ID, _SHARD_MESSAGE_TYPE):
+    if (module_id, type_number) == (_MODULE_ID, _SHARD_MESSAGE_TYPE) and header is not None:
         return ShardMessage(header, message.body[_MODULE.size :])
     if (module_id, type_number) == (_MODULE_ID, _PLAN_MESSAGE_TYPE):
         return PlanMessage(header, message.body[_MODULE.size :])
@@ -398,7 +399,7 @@ def _decode_light(frame: bytes, type_number: int) -> Message:
         case MessageType.PUBLISHSHARD:
             return _published(None, frame, start, sharded=True)
         case MessageType.MODULE:
-            return _ignored_module(None, frame, start)
+            return _decode_module(None, frame)
         case _:
             raise BadPacket(Reason.LIGHT_NOT_ALLOWED)
 

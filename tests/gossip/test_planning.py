@@ -10,6 +10,8 @@ from clustrio.gossip.nodes_conf import encode_nodes_conf
 from clustrio.gossip.planner.consent import Promise
 from clustrio.gossip.wire import decode_untrusted, encode
 
+from .harness import World, id_of
+
 LOST = "a" * 40
 
 
@@ -82,3 +84,28 @@ def test_a_consent_binds_until_it_is_released_or_expires() -> None:
     ]
     promise.release("b")
     assert promise.give("a", 101, 100)
+
+
+def test_only_planners_get_the_light_header() -> None:
+    """Redis 7 closes a link on which it arrives."""
+    world = World(through=lambda message: decode_untrusted(encode(message))).form(3)
+    a, b, c = world.live()
+    for node in (a, b):
+        node.configure(has_planner=True)
+    world.run(2_000)
+    links = [a.sees(other.name).inbound for other in (b, c)]
+    a.must(commands.SendPlanMessage(tuple(link.link_id for link in links if link), b"news"))
+    world.run(100)
+    sent = {name: message for _, name, message in a.sent if isinstance(message, PlanMessage)}
+    assert [len(encode(sent[other.name])) for other in (b, c)] == [33, 2_273]
+    (change,) = (each for each in b.changes if isinstance(each, outputs.DeliverPlanMessage))
+    assert (change.sender, change.is_inbound, change.text) == (id_of(a.name), False, b"news")
+
+
+def test_a_light_message_counts_only_on_a_link_whose_member_has_shown_itself() -> None:
+    core, message = started(1), PlanMessage(None, b"news")
+    core.step(inputs.LinkAccepted(-1, "10.0.0.2", "10.0.0.1"), 0)
+    (order,) = core.command(commands.MeetNode("10.0.0.2", 7_000, 17_000), 0)[1].links
+    core.step(inputs.LinkEstablished(order.link_id, "10.0.0.1"), 0)
+    for link_id in (-1, order.link_id):
+        assert core.step(inputs.MessageReceived(link_id, message), 0).changes == ()
