@@ -15,6 +15,7 @@ from typing import Final
 from attrs import define, field, frozen
 
 from .arithmetic import single
+from .hashing import SLOT_COUNT
 from .plan_moves import Move, PlanError, Primary, by_node_id, pick_slots
 from .slotset import SlotSet
 
@@ -55,8 +56,9 @@ def plan_rebalance(
     weights: Mapping[str, float] | None = None,
     threshold_percent: float = DEFAULT_THRESHOLD_PERCENT,
     use_empty_primaries: bool = False,
+    transfers_max: int = SLOT_COUNT,
 ) -> RebalancePlan:
-    """Even out the numbers of slots."""
+    """Even out the numbers of slots; with `transfers_max`, the plan has only its beginning."""
     weight_of = _weights_of_involved(primaries, weights or {}, use_empty_primaries)
     involved = [primary for primary in primaries if primary.node_id in weight_of]
     slot_count = sum(len(primary.slots) for primary in involved)
@@ -79,7 +81,8 @@ def plan_rebalance(
     if not is_needed:
         return RebalancePlan(excess)
     _cancel_rounding(accounts)
-    transfers, moves = _settle(sorted(accounts, key=lambda account: account.balance))
+    accounts.sort(key=lambda account: account.balance)
+    transfers, moves = _settle(accounts, transfers_max)
     return RebalancePlan(excess, tuple(transfers), tuple(moves))
 
 
@@ -114,12 +117,12 @@ def _cancel_rounding(accounts: Sequence[_Account]) -> None:
                 surplus -= 1
 
 
-def _settle(ordered: Sequence[_Account]) -> tuple[list[Transfer], list[Move]]:
+def _settle(ordered: Sequence[_Account], limit: int) -> tuple[list[Transfer], list[Move]]:
     """Let the node that has most too much give to the one that has most too little, and so on."""
     transfers: list[Transfer] = []
     moves: list[Move] = []
     low, high = 0, len(ordered) - 1
-    while low < high:
+    while low < high and len(transfers) < limit:
         target, source = ordered[low], ordered[high]
         count = min(-target.balance, source.balance)
         if count > 0:

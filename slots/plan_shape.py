@@ -436,7 +436,8 @@ def _even_out(layout: Layout, view: View) -> _Options:
     counts = [len(shard.primary.slots) for shard in layout.kept]
     # In small shards, the slot that is left over by the division exceeds the threshold.
     if max(counts) - min(counts) > 1:
-        moves = plan_rebalance(_primaries(layout.kept), use_empty_primaries=True).moves
+        primaries = _primaries(layout.kept)
+        moves = plan_rebalance(primaries, use_empty_primaries=True, transfers_max=1).moves
         if moves:
             yield _move(layout, view, moves, "the shards are to be equal")
 

@@ -5,6 +5,8 @@ at the node and the bus, send the status, plan, search, consent, act.
 """
 
 from collections.abc import Callable
+from itertools import chain, compress, repeat
+from operator import ne
 from typing import Final
 from zlib import crc32
 
@@ -73,7 +75,7 @@ class Planner:
         self.plan = Plan(State.WAITING, "the node is starting")
         self._promise = Promise()
         self.search = Search(host, self._promise, settings)
-        self._searched_at = self._compared_at = now - IDLE_MS
+        self._search_at, self._compared_at = now, now - IDLE_MS
         # What is known of the others.
         self._peer_list: tuple[Peer, ...] = ()
         self._peers: dict[NodeId, Peer] = {}
@@ -182,7 +184,7 @@ class Planner:
             return
         self._tell_status(local, declaration, now)
         self._make_plan(declaration, now)
-        if now - self._searched_at >= _SEARCH_MS:
+        if now >= self._search_at:
             self._search(declaration, now)
         self._consent(now)
         if self._act(local, now):
@@ -213,12 +215,11 @@ class Planner:
         peers = self._host.peers()
         if peers == self._peer_list:
             return
-        before, self._peers = self._peers, {peer.node_id: peer for peer in peers}
+        # The order of the members hardly ever changes, so most equal the one in their old place.
+        is_new = chain(map(ne, peers, self._peer_list), repeat(True))
         self._peer_list = peers
-        for peer in peers:
-            old = before.pop(peer.node_id, None)
-            if peer == old:
-                continue
+        for peer in compress(peers, is_new):
+            old, self._peers[peer.node_id] = self._peers.get(peer.node_id), peer
             self._changed_ids.add(peer.node_id)
             if peer.inbound_id is not None and (old is None or old.inbound_id != peer.inbound_id):
                 self._new_links.append(peer.inbound_id)
@@ -226,7 +227,10 @@ class Planner:
                 self._silent_since.setdefault(peer.node_id, now)
             else:
                 self._silent_since.pop(peer.node_id, None)
-        for node_id in before:
+        if len(self._peers) == len(peers):
+            return
+        for node_id in self._peers.keys() - {peer.node_id for peer in peers}:
+            del self._peers[node_id]
             self._changed_ids.add(node_id)
             self._statuses.pop(node_id, None)
             self._silent_since.pop(node_id, None)
@@ -284,20 +288,26 @@ class Planner:
         for node_id, since in self._silent_since.items():
             if node_id in members and members[node_id].presence is not self._silence(since, now):
                 self._changed_ids.add(node_id)
+        has_new = not members.keys() >= self._changed_ids
         for node_id in self._changed_ids:
-            old, peer = members.pop(node_id, None), self._peers.get(node_id)
-            if peer is not None:
+            old, peer = members.get(node_id), self._peers.get(node_id)
+            if peer is None:
+                members.pop(node_id, None)
+            else:
                 members[node_id] = self._member(peer, now)
             has_changed = has_changed or members.get(node_id) != old
         self._changed_ids.clear()
+        if has_new:
+            self._members = members = dict(sorted(members.items()))
         if declaration.shape is None:
             self.plan = Plan(State.OFF, "no shape is set, so the nodes only look for each other")
             return
         is_calm, view = self._is_calm(now), self._view
         if has_changed or view is None or view.is_calm != is_calm:
-            ordered = tuple(map(members.__getitem__, sorted(members)))
             unassigned, count = self._host.unassigned(), self._settings.slots_per_step
-            self._view = View(ordered, declaration.shape, unassigned, is_calm, count)
+            self._view = View(
+                tuple(members.values()), declaration.shape, unassigned, is_calm, count
+            )
             plan = self._decide(self._view)
             if plan.step != self.plan.step:
                 self._step_since = now
@@ -315,13 +325,13 @@ class Planner:
         return now >= self._calm_at
 
     def _search(self, declaration: Declaration, now: int) -> None:
-        self._searched_at = now
-        members = self._members
-        heard = [peer for peer in self._peer_list if members[peer.node_id].is_up]
+        members, up = self._members, Presence.UP
+        heard = [peer for peer in self._peer_list if members[peer.node_id].presence is up]
         is_amiss = len(heard) < len(members) or self.plan.state not in (State.DONE, State.OFF)
         addresses = {peer.address for peer in heard if peer.link_id is not None}
         pause_ms = EAGER_MS if is_amiss else IDLE_MS
-        self.search.look_for_members(declaration, self._peers, addresses, pause_ms, now)
+        is_open = self.search.look_for_members(declaration, self._peers, addresses, pause_ms, now)
+        self._search_at = now + (_SEARCH_MS if is_open else EAGER_MS)
         others = [peer for peer in heard if peer.inbound_id is not None]
         if others and now - self._compared_at >= pause_ms:
             self._compared_at = now

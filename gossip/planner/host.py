@@ -27,6 +27,8 @@ class Settings:
     node_timeout_ms: int
     replace_after_ms: int
     slots_per_step: int = SLOTS_PER_STEP
+    #: Each takes a connection and two full headers. Heartbeats introduce most members anyway.
+    probes_per_second: int = 16
 
     @property
     def timeout_ms(self) -> int:

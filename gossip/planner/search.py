@@ -7,6 +7,7 @@
 * The first name founds a cluster. It needs the consent of as many blank nodes as the shape takes,
   and of every address that it knows. A majority would not do: four nodes that have lost their
   disks would found a cluster beside the two that have the data.
+* If there are many addresses, a blank node asks only one node whose name comes before its own.
 """
 
 from collections.abc import Collection, Mapping
@@ -22,7 +23,6 @@ from .messages import Declaration, Identity, Probe
 #: How often names are looked up, and addresses probed, while anything is amiss, and otherwise.
 EAGER_MS: Final = 1_000
 IDLE_MS: Final = 10_000
-_PROBES_PER_TICK: Final = 16
 #: A limit, because any program can send probes.
 _CALLERS_MAX: Final = 2_048
 
@@ -69,6 +69,8 @@ class Search:
         self._own: set[Address] = set()
         self._answers: dict[Address, Answer] = {}
         self._probed_at: dict[Address, int] = {}
+        #: Until when this node may send how many more probes.
+        self._allowance = (0, 0)
         self._looked_up_at: int | None = None
         #: When this node asked for consent to found a cluster.
         self._asked_at: int | None = None
@@ -113,8 +115,8 @@ class Search:
         heard: Collection[Address],
         pause_ms: int,
         now: int,
-    ) -> None:
-        """Meet the nodes of this cluster, except at the addresses from which it has a status."""
+    ) -> bool:
+        """Meet this cluster's nodes at the addresses not yet `heard`; False if there are none."""
         # A member that answers, but sends no status, may have forgotten this node.
         linked = [peer.address for peer in peers.values() if peer.link_id is not None]
         wanted = [each for each in self._addresses(now, linked, pause_ms) if each not in heard]
@@ -126,6 +128,7 @@ class Search:
                 self._met_at[address] = answer.identity.sent_at
                 if peer is None or (peer.link_id is None and peer.address != address):
                     self._host.meet(address, answer.node_id)
+        return bool(wanted)
 
     def strangers(self, declaration: Declaration, peers: Mapping[NodeId, Peer]) -> list[str]:
         """A warning for each address at which a node of another cluster answers."""
@@ -140,8 +143,12 @@ class Search:
     def look_for_cluster(self, now: int) -> Declaration | Plan:
         """The cluster that this node has joined or founded, or why there is none yet."""
         addresses = self._addresses(now, (), EAGER_MS)
-        self._probe(addresses, EAGER_MS, now)
         named = [address for address in self._named if address not in self._own]
+        if (first := self._maybe_deputy(named)) is not None:
+            text = f"{self._answers[first].identity.name} comes first, and has no cluster yet"
+            self._probe([first], EAGER_MS, now)
+            return Plan(State.WAITING, f"{text}; its CLUSTER PLAN says why")
+        self._probe(addresses, EAGER_MS, now)
         silent = unanswered(named, self._answers)
         found = self._clusters(named)
         if not found and not silent and not self._problem:
@@ -158,6 +165,16 @@ class Search:
         if found:
             return Plan(State.WAITING, "this node is about to join a cluster")
         return self._maybe_obstacle(addresses, named) or self._found(addresses, now)
+
+    def _maybe_deputy(self, named: list[Address]) -> Address | None:
+        """A node that searches for this one, or all would probe all until the last has started."""
+        if len(named) <= self.settings.probes_per_second or self._clusters(self._answers):
+            return None
+        answered = [address for address in named if address in self._answers]
+        ranks = {each: natural_order(self._answers[each].identity.name) for each in answered}
+        first = min(ranks, key=ranks.__getitem__, default=None)
+        is_before = first is not None and ranks[first] < natural_order(self.settings.name)
+        return first if is_before else None
 
     def _clusters(self, addresses: Collection[Address]) -> dict[Address, Declaration]:
         answers = ((each, self._answers[each]) for each in addresses if each in self._answers)
@@ -231,6 +248,10 @@ class Search:
         self._met_at = {each: at for each, at in self._met_at.items() if each in probed}
         due = [each for each in addresses if each not in probed or now - probed[each] >= pause_ms]
         due.sort(key=lambda address: probed.get(address, -1))
-        for address in due[:_PROBES_PER_TICK]:
+        until, count = self._allowance
+        if now >= until:
+            until, count = now + EAGER_MS, self.settings.probes_per_second
+        self._allowance = (until, max(0, count - len(due)))
+        for address in due[:count]:
             probed[address] = now
             self._host.probe(address, Probe(now))
