@@ -7,6 +7,8 @@ late, and a forgotten node is banned. It sends no heartbeats, which is why it is
 
 from collections import deque
 from collections.abc import Mapping
+from functools import reduce
+from operator import or_
 from typing import Final, Protocol
 
 from attrs import define
@@ -57,6 +59,7 @@ class Network(Protocol):
     @property
     def by_id(self) -> Mapping[str, "BusNode"]: ...
     def on_link(self, opener: "BusNode", acceptor: "BusNode") -> None: ...
+    def count_heartbeats(self, sender: "BusNode", count: int) -> None: ...
 
 
 class BusNode:
@@ -80,6 +83,8 @@ class BusNode:
         self._banned_until: dict[str, int] = {}
         self._peers: dict[str, Peer] = {}
         self._peer_list: tuple[Peer, ...] = ()
+        #: None if it must be computed again.
+        self._unassigned: SlotSet | None = None
         self._changed_ids: dict[str, None] = {}
 
     def start_bus(self, address: Address) -> None:
@@ -117,11 +122,10 @@ class BusNode:
         )
 
     def unassigned(self) -> SlotSet:
-        slots = self.world.all_slots
-        for record in self.known.values():
-            if record.slots:
-                slots -= record.slots
-        return slots
+        if self._unassigned is None:
+            masks = (record.slots.mask for record in self.known.values())
+            self._unassigned = self.world.all_slots - SlotSet(reduce(or_, filter(None, masks), 0))
+        return self._unassigned
 
     # ---- links ----
 
@@ -165,6 +169,7 @@ class BusNode:
     def _connect(self, other: "BusNode") -> None:
         world = self.world
         world.link_count += 1
+        world.count_heartbeats(self, 2)
         link = world.links[world.link_count] = Link(world.link_count, self, other)
         self.outbound[other.node_id] = other.inbound[self.node_id] = link
         del self.lost_at[other.node_id]
@@ -206,6 +211,7 @@ class BusNode:
         if node_id not in self.known or node_id in (self.node_id, self.myself.primary_id):
             return
         del self.known[node_id]
+        self._unassigned = None
         if node_id in self.outbound:
             self.cut(self.outbound[node_id], 0)
         if (link := self.inbound.get(node_id)) is not None:
@@ -244,9 +250,14 @@ class BusNode:
             successor = other.known.get(told.primary_id)
             if record.slots and successor is not None and successor.node_id in self.known:
                 self._update(successor)
+            if record.slots:
+                self._unassigned = None
             record.slots = NO_SLOTS
-        elif told.slots != record.slots or told.epoch != record.epoch:
-            self.claim(record, told.slots, told.epoch)
+        else:
+            if told.slots != record.slots or told.epoch != record.epoch:
+                self.claim(record, told.slots, told.epoch)
+            if told.slots == record.slots:
+                record.slots = told.slots  # Views that share their parts compare quickly.
         primary = self.known[self.myself.primary_id]
         root = self.known.get(primary.primary_id, primary)
         if root is not primary and root.primary_id == root.node_id != self.node_id:
@@ -269,14 +280,17 @@ class BusNode:
         ours = self.known[self.myself.primary_id]
         had, won = ours.slots, slots
         claimer.epoch, claimer.primary_id = epoch, claimer.node_id
+        mask = slots.mask
         for record in self.known.values():
-            if record.slots and record is not claimer and not record.slots.is_disjoint(slots):
+            if record.slots is not NO_SLOTS and record.slots.mask & mask and record is not claimer:
                 if record.epoch < epoch:
                     record.slots -= slots
                     self._changed_ids[record.node_id] = None
                 else:
                     won -= record.slots
         claimer.slots |= won
+        if self._unassigned is not None:
+            self._unassigned -= slots
         self._changed_ids[claimer.node_id] = None
         if claimer is self.myself or claimer is ours or had == ours.slots:
             return
@@ -287,6 +301,7 @@ class BusNode:
 
     def replicate(self, primary_id: str) -> None:
         self.myself.primary_id = primary_id
+        self.world.count_heartbeats(self, len(self.outbound))
         self.announce()
 
     def on_slots_lost(self, slots: SlotSet) -> None:

@@ -5,6 +5,7 @@ reach its shape; 2 wrong usage.
 """
 
 from collections.abc import Sequence
+from functools import partial
 
 from ....common.parsing import Parser
 from ..many import Job, add_options, run_many, seed_of
@@ -41,7 +42,7 @@ def main(arguments: Sequence[str]) -> int:
     if options.runs > 1:
         jobs = [Job(seed + i, options.nodes, tuple(fixed.items())) for i in range(options.runs)]
         return run_many(run_job, jobs, max(1, options.jobs))
-    run = Run(draw(seed, options.nodes, fixed))
+    run = Run(draw(seed, options.nodes, fixed), partial(print, flush=True))
     outcome = run.go()
     lines = [str(run.options), *run.world.lines] if options.trace else []
     print("\n".join([*lines, outcome.details.strip(), outcome.line]).strip())

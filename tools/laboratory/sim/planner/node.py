@@ -75,9 +75,8 @@ class Node(BusNode):
         self.start_bus(address)
         self.copy_of, self._copied_at, self._job, self.is_stopping = "", None, None, False
         self._loaded_at = world.now + _LOAD_MS * bool(self.data)
-        settings = Settings(
-            self.name, options.shape, world.timeout_ms, options.replace_ms, options.slots_per_step
-        )
+        limits = options.slots_per_step, options.probes_per_second
+        settings = Settings(self.name, options.shape, world.timeout_ms, options.replace_ms, *limits)
         self.planner = Planner(self, settings, self.declaration, world.now, world.decider(self))
 
     @property
@@ -151,6 +150,7 @@ class Node(BusNode):
 
     def take(self, slots: SlotSet) -> None:
         self.world.epoch += 1
+        self.world.count_heartbeats(self, len(self.outbound))
         self.claim(self.myself, self.myself.slots | slots, self.world.epoch)
         self.announce()
 

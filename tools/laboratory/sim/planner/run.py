@@ -5,18 +5,20 @@ from contextlib import suppress
 from functools import partial
 from typing import Final
 
-from attrs import define
+from attrs import Factory, define
 
 from .....gossip.members import BAN_MS
+from .....gossip.planner.search import IDLE_MS
 from .....slots.shape import State, Step, Verb
 from .....slots.slotset import SlotSet
-from ..planting import planted
+from ..planting import nothing, planted
 from ..verdict import NotConverged, Outcome, Verdict, Violation
 from .bugs import BUGS
 from .checks import SplitError
 from .node import Node
 from .swarm import Options, draw_shape
-from .world import ROUND_MS, World
+from .traffic import Traffic
+from .world import World
 
 #: To reach the shape after the faults; a step that was refused is passed over for a minute.
 _SETTLE_MS: Final = 150_000
@@ -28,6 +30,8 @@ class PlannerOutcome(Outcome):
     """What came of a run of planners."""
 
     step_count: int = 0
+    #: For each phase of a large cluster: the bytes for planning for each byte of heartbeats.
+    shares: dict[str, float] = Factory(dict)
 
     @property
     def line(self) -> str:
@@ -40,8 +44,9 @@ class PlannerOutcome(Outcome):
 class Run:
     """One run; `world` can be looked at when it is over."""
 
-    def __init__(self, options: Options) -> None:
+    def __init__(self, options: Options, tell: Callable[[str], None] = nothing) -> None:
         self.options = options
+        self._tell = tell
         self.outcome = PlannerOutcome(options.seed)
         self.world = World(options)
         self._rng = self.world.rng
@@ -78,7 +83,7 @@ class Run:
             world.checks.fault_at = world.now
             world.checks.is_disturbed |= kind != "person"
         while self._repairs:
-            self._pass(ROUND_MS)
+            self._round()
         if world.checks.person_at is not None:
             self._pass(4 * world.timeout_ms)
             self._declare()
@@ -91,11 +96,16 @@ class Run:
     def _lose_a_zone(self) -> None:
         """The story of a large cluster."""
         world = self.world
+        self._tell(f"{'':<31}bytes per second and node")
+        self._tell("the nodes      seconds  steps  planning  heartbeats   ratio")
         for number in range(self._shape.size + self.options.spare_count):
             world.start(world.create(number))
         self._settle()
-        self._report("formed")
         world.write()
+        self._pass(1_000)
+        self._report("form a cluster")
+        self._pass(IDLE_MS)
+        self._report("are idle")
         zone = [node for node in world.nodes.values() if node.place.zone == "a"]
         world.checks.fault_at = world.now
         for node in zone:
@@ -104,30 +114,36 @@ class Run:
         served = sum(len(node.myself.slots) for node in world.nodes.values() if node.is_up)
         if served != len(world.all_slots):
             raise Violation("spread", f"only {served} slots are served without one zone")
-        self._report("serves without a zone")
+        self._report("lose a zone")
         for node in zone:
             world.start(node, moves=True)
         self._settle()
-        self._report("recovered")
+        self._report("recover")
 
     def _report(self, what: str) -> None:
-        world = self.world
-        self.outcome.details += (
-            f"{what} at {world.now // 1000} s; so far {world.checks.step_count} steps, "
-            f"{world.message_count} messages, {world.byte_count // 1_000_000} MB\n"
-        )
+        """Tell of a phase that has ended."""
+        world, traffic = self.world, self.world.traffic
+        step_count = world.checks.step_count - self.outcome.step_count
+        self.outcome.step_count += step_count
+        self.outcome.shares[what] = traffic.share
+        rates = traffic.text(world.now, len(world.nodes))
+        self._tell(f"{what:<14} {(world.now - traffic.since) / 1000:>7.1f} {step_count:>6} {rates}")
+        world.traffic = Traffic(world.now)
 
     def _later(self, delay_ms: int, repair: Callable[[], None]) -> None:
         self._repairs.append((self.world.now + delay_ms, repair))
 
     def _pass(self, duration_ms: int) -> None:
+        for _ in range(duration_ms // self.options.round_ms):
+            self._round()
+
+    def _round(self) -> None:
         world = self.world
-        for _ in range(duration_ms // ROUND_MS):
-            due = [repair for at, repair in self._repairs if at <= world.now]
-            self._repairs = [entry for entry in self._repairs if entry[0] > world.now]
-            for repair in due:
-                repair()
-            world.run(ROUND_MS)
+        due = [repair for at, repair in self._repairs if at <= world.now]
+        self._repairs = [entry for entry in self._repairs if entry[0] > world.now]
+        for repair in due:
+            repair()
+        world.run_round()
 
     def _settle(self) -> bool:
         """Wait until the cluster has its shape; False if it rightly waits for a person."""
@@ -135,13 +151,13 @@ class Run:
         limit = world.now + _SETTLE_MS + _SETTLE_MS_PER_NODE * len(world.nodes)
         stuck_rounds = 0
         while world.now < limit:
-            self._pass(ROUND_MS)
+            self._round()
             is_done = world.is_in(State.DONE)
             if is_done and self._has_declared_shape():
                 world.checks.check_result(self._shape)
                 return True
             stuck_rounds = (stuck_rounds + 1) * world.is_in(State.BLOCKED, State.NEEDS_NODES)
-            if is_done or stuck_rounds * ROUND_MS > 3 * world.timeout_ms:
+            if is_done or stuck_rounds * self.options.round_ms > 3 * world.timeout_ms:
                 if self.options.is_durable and not is_done:
                     return False
                 stuck_rounds = 0
@@ -199,7 +215,7 @@ class Run:
         for node in self._some(2):
             if self._rng.random() < 0.3:
                 node.is_stopping = True
-                self._pass(ROUND_MS)
+                self._round()
             self._take_down(node, self._duration())
 
     def _wipe(self) -> None:
@@ -289,10 +305,10 @@ class Run:
             world.other_version_ids = set(world.by_id)
             self._take_down(node, 0, wipes=True)
             world.checks.fault_at = world.now
-            self._pass(ROUND_MS)
+            self._round()
             limit = world.now + 60_000
             while next(each for each in world.nodes.values() if each.name == node.name).is_primary:
                 if world.now > limit:
                     raise NotConverged("ends", "a rolling upgrade waits for ever")
-                self._pass(ROUND_MS)
+                self._round()
             world.other_version_ids = set()

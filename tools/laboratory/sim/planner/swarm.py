@@ -6,6 +6,7 @@ from typing import Any, Final
 
 from attrs import evolve, frozen
 
+from .....gossip.heartbeat import TICK_MS
 from .....slots.shape import Shape
 
 FAULTS: Final = {
@@ -43,7 +44,10 @@ class Options:
     late_percent: int
     #: Whether the name has the addresses of nodes that are down.
     lists_all: bool
-    #: Fewer than in a server, for speed.
+    #: If it is less than the number of nodes, they search as in a large cluster.
+    probes_per_second: int
+    #: A server ticks more often, and has more slots; these are for speed.
+    round_ms: int = 500
     slot_count: int = 120
     slots_per_step: int = 16
     replace_ms: int = 18_000
@@ -71,12 +75,15 @@ def draw(seed: int, node_count: int | None, fixed: Mapping[str, Any]) -> Options
         copy_ms=rng.choice((0, 500, 500, 2_000)),
         late_percent=rng.choice((0, 5, 20)),
         lists_all=rng.random() < 0.6,
+        probes_per_second=rng.choice((4, 16, 16, 16)),
     )
     if node_count is not None:
         options = evolve(options, shape=Shape(node_count // 3, 2), spare_count=node_count % 3)
     if node_count is not None and node_count >= LARGE_NODES:
         options = evolve(
             options,
+            probes_per_second=16,
+            round_ms=TICK_MS,
             slot_count=16_384,
             slots_per_step=256,
             replace_ms=300_000,

@@ -1,14 +1,12 @@
 """All nodes of a run, their name in the DNS, and the time, which passes in rounds."""
 
 import random
+from collections import deque
 from collections.abc import Callable
-from functools import lru_cache
 from typing import Final
 
-from .....gossip.limits import HEADER_BYTES
 from .....gossip.planner.core import Planner
 from .....gossip.planner.messages import Declaration, Message, Probe
-from .....gossip.planner.wire import encode
 from .....slots.address import Address
 from .....slots.plan_shape import View, next_step
 from .....slots.shape import Place, Plan, State, Verb
@@ -17,8 +15,8 @@ from .bus import BusNode, Link
 from .checks import Checks
 from .node import Node
 from .swarm import Options
+from .traffic import PING_MS, Traffic
 
-ROUND_MS: Final = 500
 _STRANGERS: Final = Declaration(1, "stranger", "another cluster", None)
 
 
@@ -30,7 +28,8 @@ class World:
     def __init__(self, options: Options) -> None:
         self.options = options
         self.rng = random.Random(options.seed)
-        self.now = self.epoch = self.link_count = self.message_count = self.byte_count = 0
+        self.now = self.epoch = self.link_count = self.message_count = 0
+        self.traffic = Traffic()
         self.all_slots = SlotSet.of_ranges([(0, options.slot_count - 1)])
         #: By number, in the order of their names; all that have a disk, also if they are down.
         self.nodes: dict[int, Node] = {}
@@ -49,8 +48,7 @@ class World:
         self.checks: Checks = Checks(self)
         self._places: list[Place] = []
         self._address_count = 0
-        # The function is pure, so nodes with equal views can share its result.
-        self._decide = lru_cache(16)(next_step)
+        self._plans: deque[tuple[View, Plan]] = deque(maxlen=16)
 
     def note(self, text: str) -> None:
         self.lines.append(f"{self.now:>8} {text}")
@@ -64,7 +62,19 @@ class World:
     def count(self, message: Message, receiver_count: int) -> None:
         self.message_count += receiver_count
         if self.options.is_large:
-            self.byte_count += (HEADER_BYTES + len(encode(message))) * receiver_count
+            self.traffic.add_message(message, receiver_count)
+
+    def count_heartbeats(self, sender: BusNode, count: int) -> None:
+        self.traffic.add_heartbeats(len(sender.known) - 1, count)
+
+    def _decide(self, view: View) -> Plan:
+        """The function is pure, so nodes with equal views can share its result."""
+        for known, plan in self._plans:
+            if known == view:
+                return plan
+        plan = next_step(view)
+        self._plans.appendleft((view, plan))
+        return plan
 
     def decider(self, node: Node) -> Callable[[View], Plan]:
         def decide(view: View) -> Plan:
@@ -140,16 +150,18 @@ class World:
 
     # ---- time ----
 
-    def run(self, duration_ms: int) -> None:
-        for _ in range(duration_ms // ROUND_MS):
-            self.now += ROUND_MS
-            nodes = [node for node in self.nodes.values() if node.is_up]
-            self.rng.shuffle(nodes)
-            for node in nodes:
-                node.tick()
-                if self.probes:
-                    self._answer_probes()
-            self.checks.on_round()
+    def run_round(self) -> None:
+        self.now += self.options.round_ms
+        nodes = [node for node in self.nodes.values() if node.is_up]
+        self.rng.shuffle(nodes)
+        is_counted = self.options.is_large and self.now % PING_MS == 0
+        for node in nodes:
+            node.tick()
+            if self.probes:
+                self._answer_probes()
+            if is_counted and node.outbound:
+                self.count_heartbeats(node, 2)
+        self.checks.on_round()
 
     def _answer_probes(self) -> None:
         probes, self.probes = self.probes, []
@@ -161,9 +173,10 @@ class World:
             if not self.is_on_time():
                 self.probes.append(entry)
                 continue
-            self.count(probe, 2)
+            self.count(probe, 1)
             identity = other.planner.on_probe(node.node_id, node.myself.address, probe, self.now)
             if identity is not None:
+                self.count(identity, 1)
                 planner.search.on_identity(other.node_id, address, identity, self.now)
 
     def write(self) -> None:

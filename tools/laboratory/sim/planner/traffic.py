@@ -1,0 +1,52 @@
+"""The bytes on the bus of a large cluster, with `cluster-secret`, but without those of TCP.
+
+Those for planning are the real messages. The model of the bus sends no heartbeats, so this counts
+the fewest that `gossip` would send: a ping and its answer on each new link and once a second for
+each node, and a PONG to all members when a node takes slots or follows another. Real nodes send
+more, above all with a short timeout.
+"""
+
+from typing import Final
+
+from attrs import define
+
+from .....gossip import limits, packets
+from .....gossip.heartbeat import RANDOM_PING_TICKS, TICK_MS
+from .....gossip.planner.messages import Identity, Message, Probe
+from .....gossip.planner.wire import encode
+from .....gossip.signing import PROOF_BYTES
+
+PING_MS: Final = RANDOM_PING_TICKS * TICK_MS
+
+
+@define
+class Traffic:
+    """What all nodes have sent since a moment."""
+
+    since: int = 0
+    planning_bytes: int = 0
+    heartbeat_bytes: int = 0
+
+    def add_message(self, message: Message, count: int) -> None:
+        is_light = not isinstance(message, Probe | Identity)
+        header_bytes = limits.LIGHT_HEADER_BYTES if is_light else limits.HEADER_BYTES
+        body_bytes = limits.MODULE_PREFIX_BYTES + len(encode(message))
+        self.planning_bytes += count * (PROOF_BYTES + header_bytes + body_bytes)
+
+    def add_heartbeats(self, member_count: int, count: int) -> None:
+        entry_count = max(packets.MIN_ENTRIES, member_count // packets.ENTRIES_SHARE)
+        body_bytes = min(entry_count, member_count) * limits.GOSSIP_ENTRY_BYTES
+        self.heartbeat_bytes += count * (PROOF_BYTES + limits.HEADER_BYTES + body_bytes)
+
+    @property
+    def share(self) -> float:
+        """The bytes for planning for each byte of heartbeats."""
+        return self.planning_bytes / self.heartbeat_bytes
+
+    def text(self, now: int, node_count: int) -> str:
+        """The rates of one node."""
+        planning, heartbeats = (
+            1000 * each // (now - self.since) // node_count
+            for each in (self.planning_bytes, self.heartbeat_bytes)
+        )
+        return f"{planning:>9,} {heartbeats:>11,} {self.share:>7.1%}"
