@@ -1,4 +1,4 @@
-"""Packs small collections again after use.
+"""Packs small collections, and each small `PackedValue`, again after use.
 
 A collection is unpacked when a command reads it (`Database` does this) or created unpacked, and
 registered here. When more than `_LEFT_OPEN` are registered, the oldest are packed. So a collection

@@ -19,6 +19,7 @@ from .kinds import copy_value, encoding_name, type_name
 from .lazyfree import LazyFree
 from .limits import DEFAULT_LIMITS
 from .metadata import Metadata
+from .module_types import PackedValue
 
 #: A stored value: bytes, bytearray or one of the collection classes. They deliberately share no
 #: base class, because strings have no wrapper. Commands check the exact type.
@@ -161,6 +162,9 @@ class Database(Store):
 
     def _measured(self, value: Value) -> int:
         return value_size(value)
+
+    def _packed(self, value: Value) -> bytes | None:
+        return value.packed() if isinstance(value, PackedValue) else None
 
     # --- keys ------------------------------------------------------------------------------------
 

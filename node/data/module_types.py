@@ -132,6 +132,19 @@ class Value:
         return self.load(SavedParts([*map(_unshared, self.save())]), self.module_id & _VERSION_MAX)
 
 
+class PackedValue(Value):
+    """A type whose values rest in the entries of their keys, where the node can move them.
+
+    A command gets a new object, `cls(packed)`, so that must be cheap.
+    """
+
+    __slots__ = ()
+
+    def packed(self) -> bytes | None:
+        """The argument from which the class makes this value again; None to keep the object."""
+        raise NotImplementedError
+
+
 _REQUIRED: Final = ("save", "load", "estimate_bytes")
 _TYPES: Final[dict[str, type[Value]]] = {}
 #: Functions that import the code of types that have not been used yet.

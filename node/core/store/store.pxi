@@ -1,5 +1,12 @@
 """What commands do with the keys of a database; `store.py` explains the methods."""
 
+cdef enum:
+    # A packed value of an extension: the number of its class, and the bytes that make it again.
+    EXTENSION = 6 << KIND_SHIFT
+
+#: The classes of such values, for all nodes of the process.
+cdef list PACKED_CLASSES = []
+
 
 cdef class Store(Saving):
     """The keys of one database."""
@@ -43,6 +50,9 @@ cdef class Store(Saving):
     def _measured(self, value):
         raise NotImplementedError
 
+    def _packed(self, value):
+        return None
+
     # --- reading ----------------------------------------------------------------------------------
 
     cdef object value_object(self, Entry *entry):
@@ -54,6 +64,9 @@ cdef class Store(Saving):
             return bytearray(PyBytes_FromStringAndSize(value_of(entry), value_size(entry)))
         if not kind:
             return PyBytes_FromStringAndSize(value_of(entry), value_size(entry))
+        if kind << KIND_SHIFT == EXTENSION:
+            return PACKED_CLASSES[<uint8_t>value_of(entry)[0]](
+                PyBytes_FromStringAndSize(value_of(entry) + 1, value_size(entry) - 1))
         collection = new_collection(kind << KIND_SHIFT)
         collection.limits = self.limits
         collection.load(value_of(entry), value_size(entry))
@@ -88,8 +101,7 @@ cdef class Store(Saving):
         self.touch(&place)
         was_packed = not place.entry.shape & OBJECT
         value = self.value_object(place.entry)
-        if (may_change and was_packed
-                and (isinstance(value, Collection) or type(value) is bytearray)):
+        if may_change and was_packed and type(value) is not bytes:
             self._replace(&place, key, value)
             self._on_opened(key)
         return value
@@ -239,20 +251,37 @@ cdef class Store(Saving):
     def pack(self, bytes key):
         cdef Place place = self.find_object(key)
         cdef Buffer text
-        cdef uint32_t use
-        value = None if place.entry == NULL else self.value_object(place.entry)
-        if not isinstance(value, Collection) or not place.entry.shape & OBJECT:
-            return False
+        cdef uint32_t use, kind
+        if place.entry == NULL or not place.entry.shape & OBJECT:
+            return
         memset(&text, 0, sizeof(Buffer))
         try:
-            if (<Collection>value).pack(&text):
+            kind = self._pack_into(self.value_object(place.entry), &text)
+            if kind:
                 use = place.entry.use >> 8
                 self.write(&place, PyBytes_AS_STRING(key), PyBytes_GET_SIZE(key), text.at,
-                           text.size, end_ms_of(place.entry), (<Collection>value).kind())
+                           text.size, end_ms_of(place.entry), kind)
                 place.entry.use = use << 8 | (place.entry.use & 255)
         finally:
             free(text.at)
-        return True
+
+    cdef int _pack_into(self, value, Buffer *text) except -1:
+        """Append the packed form of a value, and return its kind; 0 if it must remain an object."""
+        cdef bytes packed
+        cdef char number
+        if isinstance(value, Collection):
+            return (<Collection>value).kind() if (<Collection>value).pack(text) else 0
+        packed = self._packed(value)
+        if packed is None or PyBytes_GET_SIZE(packed) >= STRING_MAX:
+            return 0
+        if type(value) not in PACKED_CLASSES:
+            if len(PACKED_CLASSES) == 128:
+                return 0
+            PACKED_CLASSES.append(type(value))
+        number = PACKED_CLASSES.index(type(value))
+        add(text, &number, 1)
+        add(text, PyBytes_AS_STRING(packed), PyBytes_GET_SIZE(packed))
+        return EXTENSION
 
     def delete(self, bytes key):
         cdef Place place = self.find_object(key)

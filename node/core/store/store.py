@@ -201,9 +201,8 @@ class Store(Saving):
         self._count(self._entry_bytes(key, value))
         return old is None
 
-    def pack(self, key: bytes) -> bool:
-        """Pack a collection that can do so itself; False if it can't."""
-        return False
+    def pack(self, key: bytes) -> None:
+        """Move a small value into the entry of its key. Only the compiled core has entries."""
 
     def delete(self, key: bytes) -> bool:
         """Delete a key; False if it didn't exist."""

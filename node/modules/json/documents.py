@@ -2,14 +2,15 @@
 
 A document is kept as text, as in snapshots: parsed, it needs five times as much memory. It is
 parsed again for each command, except that the large ones used last stay parsed, as far as
-`maxmemory` has room for them.
+`maxmemory` has room for them. Smaller ones rest in the entries of their keys, which can be moved.
 """
 
 from collections.abc import Iterator
 from typing import Any, Final, Self
 from weakref import ref
 
-from ....extension import Error, SavedParts, Value, budget, cache_limit, scratch
+from ....extension import Error, SavedParts, budget, cache_limit, scratch
+from ....extension.unstable import PackedValue
 from .texts import WHOLE_DEPTH_MAX, parse, write
 
 #: The shortest text of a document that stays parsed.
@@ -24,7 +25,7 @@ _COPIES_WHILE_PARSED: Final = 3
 _TEXT_VERSIONS: Final = (2, 3)
 
 
-class Document(Value, name="ReJSON-RL", version=3):
+class Document(PackedValue, name="ReJSON-RL", version=3):
     """A JSON document."""
 
     __slots__ = ("__weakref__", "_exact_length", "_length", "_swelling", "_text", "_value")
@@ -84,6 +85,9 @@ class Document(Value, name="ReJSON-RL", version=3):
         """Keep only the text."""
         _ = self.text
         self._value = None
+
+    def packed(self) -> bytes | None:
+        return self._text if self._value is None else None
 
     def save(self) -> Iterator[bytes]:
         yield self.text

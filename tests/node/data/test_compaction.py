@@ -23,8 +23,7 @@ MAKERS = (
 def pack_all(node: MemoryNode) -> None:
     """Pack as if more collections than may stay open were in use."""
     compaction = node.machine.keyspace.compaction
-    compaction._noted.extend([(node.session.db, b"none")] * MANY)
-    assert compaction.backlog()
+    compaction._noted.extend([(node.session.db, b"none")] * (MANY + 1))
     compaction.step(lambda: False)
 
 
@@ -72,3 +71,47 @@ def test_commands_find_the_same_in_either_form(seed: int) -> None:
         if random.random() < 0.05:
             pack_all(opened)
     assert plain.call("DEBUG", "DIGEST") == opened.call("DEBUG", "DIGEST")
+
+
+def test_small_documents_rest_in_pages_so_that_they_can_move() -> None:
+    node = MemoryNode(maxmemory=10**9)
+    database, budget = node.session.db, node.machine.keyspace.budget
+    for key, size in (("small", 300), ("longest", 64_997), ("large", 64_998)):
+        node.call("JSON.SET", key, "$", f'"{"x" * size}"')
+    node.call("PEXPIRE", "small", 1000)
+    used_bytes, usage = budget.used_bytes, node.call("MEMORY", "USAGE", "small")
+    pack_all(node)
+    assert len(database.uncounted(3)) == 1
+    assert budget.used_bytes != used_bytes
+    assert (node.call("MEMORY", "USAGE", "small"), node.call("PTTL", "small")) == (usage, 1000)
+    node.call("DEL", "small", "longest", "large")
+    assert budget.used_bytes == 0
+
+
+def test_commands_find_the_same_documents_in_either_form(seed: int) -> None:
+    random = Random(f"{seed} documents")
+    plain, packed = MemoryNode(), MemoryNode()
+    for node in (plain, packed):
+        node.call("FT.CREATE", "index", "ON", "JSON", "SCHEMA", "$.n", "AS", "n", "NUMERIC")
+    for turn in range(300):
+        key, other = random.sample("abcd", 2)
+        words = random.choice(
+            [
+                ("JSON.SET", key, "$", f'{{"n":{turn},"list":[]}}'),
+                ("JSON.MSET", key, "$.n", 1, other, "$.n", 2),
+                ("JSON.NUMINCRBY", key, "$.n", 1),
+                ("JSON.ARRAPPEND", key, "$.list", turn),
+                ("JSON.DEL", key, "$.list[0]"),
+                ("JSON.MGET", key, other, "$"),
+                ("FT.SEARCH", "index", f"@n:[{turn - 50} inf]", "SORTBY", "n"),
+                ("RENAME", key, other),
+                ("COPY", key, other, "REPLACE"),
+                ("OBJECT", "ENCODING", key),
+                ("DEL", key),
+                *((name, key) for name in ("TYPE", "DUMP", "GET", "LLEN", "SORT", "SUNION")),
+            ]
+        )
+        assert packed.call(*words) == plain.call(*words), words
+        pack_all(packed)
+        packed.session.db.move_out(1 << 40, True)
+    assert plain.call("DEBUG", "DIGEST") == packed.call("DEBUG", "DIGEST")
