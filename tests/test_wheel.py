@@ -65,10 +65,8 @@ def archive(tracked: set[str], tmp_path_factory: pytest.TempPathFactory) -> Path
     return path
 
 
-@pytest.fixture(scope="module")
-def installed(archive: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A folder with the contents of the wheel that was built from the source distribution."""
-    folder = tmp_path_factory.mktemp("wheel")
+def _install(archive: Path, folder: Path) -> Path:
+    """A folder with the contents of the wheel that is built from the source distribution."""
     # Optimizing would take twice the time of everything else.
     compiler = folder / "cc"
     compiler.write_text('#!/bin/sh\nexec cc "$@" -O0\n')
@@ -89,7 +87,9 @@ def test_the_source_distribution_has_what_git_has(archive: Path, tracked: set[st
     assert names - made == tracked
 
 
-def test_the_wheel_has_all_modules_and_their_data(installed: Path, tracked: set[str]) -> None:
+def test_the_wheel_is_whole_and_works(archive: Path, tracked: set[str], tmp_path: Path) -> None:
+    """A single test, because each worker that gets one has to compile the core."""
+    installed = _install(archive, tmp_path)
     inside = {
         name
         for name in tracked - {"setup.py"}
@@ -102,14 +102,9 @@ def test_the_wheel_has_all_modules_and_their_data(installed: Path, tracked: set[
     (core,) = (name for name in names if name.endswith(".so"))
     assert wanted - names == set()
     assert names - {core, "py.typed"} - inside == set()
+    others = {path.name for path in installed.rglob("*")}
+    assert others >= {"entry_points.txt", "METADATA", "LICENSE", "clustrio.1"}
 
-
-def test_the_wheel_brings_the_commands_the_license_and_the_manual(installed: Path) -> None:
-    names = {path.name for path in installed.rglob("*")}
-    assert names >= {"entry_points.txt", "METADATA", "LICENSE", "clustrio.1"}
-
-
-def test_the_wheel_works(installed: Path, tmp_path: Path) -> None:
     python = [sys.executable, "-m", "clustrio.node", "--version"]
     assert "core=compiled" in _run(python, tmp_path, PYTHONPATH=str(installed))
     used = _run([sys.executable, "-c", _USE], tmp_path, PYTHONPATH=str(installed))
