@@ -9,7 +9,15 @@ from .call.call import integer_in as integer_of
 from .loop.held_replies import HeldReplies
 from .loop.loop import CommandBase, DataPlaneBase, Loop, SessionBase
 from .state import ClockBase, EffectsBase, Limits, MemoryBudget, Statistics
-from .store.pages import PageUse, has_memory, mark_pages, note_input, page_use, release_page
+from .store.pages import (
+    PageUse,
+    has_memory,
+    mark_pages,
+    note_input,
+    page_use,
+    release_page,
+    would_grant,
+)
 from .store.removed import Removed
 from .store.snapshot import checksum, decode_listpack, decode_texts, encode_elements, join_texts
 from .store.store import Store
@@ -76,4 +84,5 @@ __all__ = [
     "some_fields",
     "union",
     "unite_registers",
+    "would_grant",
 ]

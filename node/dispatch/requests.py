@@ -9,7 +9,7 @@ one.
 from typing import Final
 
 from ...slots.hashing import key_slot
-from ..core import ALL_WRITES, Loop, note_input
+from ..core import ALL_WRITES, Loop, note_input, would_grant
 from ..data.database import Database
 from ..errors import INTERNAL, NO_MEMORY, CommandError, ProtocolError
 from ..resp.encoder import error
@@ -23,6 +23,10 @@ from .session import Session
 _JOIN: Final = b"".join
 #: At most this many consecutive calls of one fast command see the same time.
 _CALLS_PER_CLOCK_READ: Final = 32
+#: The reserve of the core is enough for requests up to this size.
+_LARGE_REQUEST_BYTES: Final = 1 << 20
+#: A request is copied this often: as arguments, as a value, and for the AOF and the replicas.
+_REQUEST_COPIES: Final = 6
 
 
 class RequestRunner:
@@ -126,6 +130,8 @@ class RequestRunner:
             self._break_off(session, failure)
         if stream.pending_bytes > self._config.client_query_buffer_limit:
             self._refuse_input(session)
+        elif session.is_midway and stream.pending_bytes > _LARGE_REQUEST_BYTES:
+            self._check_room(session)
         if session.outbox:
             replies += session.outbox
             session.outbox.clear()
@@ -136,6 +142,17 @@ class RequestRunner:
         self._log.warning(f"Closing client that reached max query buffer length: {session.address}")
         self._records.input_limit_count += 1
         session.close(after_reply=False)
+
+    def _check_room(self, session: Session) -> None:
+        """Stop reading a large request in time: a write that cannot be propagated ends the node."""
+        if would_grant(_REQUEST_COPIES * session.stream.pending_bytes):
+            return
+        self._log.warning(f"The system has no memory for a request of client {session.address}")
+        self._records.count_error(NO_MEMORY)
+        session.stream.drop()
+        if not session.backlog and session.wait is None:
+            session.outbox.append(NO_MEMORY.encoded())
+        session.close(after_reply=True)
 
     def _break_off(self, session: Session, failure: ProtocolError) -> None:
         """Report a protocol error to the client and close the connection."""

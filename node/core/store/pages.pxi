@@ -256,15 +256,19 @@ cdef bint grant_pages(size_t count, size_t reserve) noexcept:
     return True
 
 
-cdef bint has_reserve() noexcept:
-    """Whether there is room for what lies outside the pages: large values and Python's objects."""
-    cdef size_t size = (RESERVE_PAGES // 2) << PAGE_BITS
-    cdef void *at = mmap(NULL, size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS, -1, 0)
+cpdef bint would_grant(size_t size) noexcept:
+    cdef int private = MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE
+    cdef void *at = mmap(NULL, size, PROT_READ | PROT_WRITE, private, -1, 0)
     if at != MAP_FAILED:
         munmap(at, size)
         return True
     # Not the first choice: once glibc has unmapped such a block, it keeps more free memory.
     return can_allocate(size)
+
+
+cdef bint has_reserve() noexcept:
+    """Whether there is room for what lies outside the pages: large values and Python's objects."""
+    return would_grant((RESERVE_PAGES // 2) << PAGE_BITS)
 
 
 cpdef void note_input(size_t size) noexcept:

@@ -45,6 +45,11 @@ def note_input(size: int) -> None:
     """Count bytes from a client; after some, the system is asked whether it still has a reserve."""
 
 
+def would_grant(size: int) -> bool:
+    """Whether the system would give this process so many more bytes."""
+    return True
+
+
 def has_memory() -> bool:
     """False while the system refuses more pages. The last ones are for commands that have begun."""
     return True

@@ -82,3 +82,24 @@ cdef int reply_members_step(Call call, Collection value, int64_t cursor, int64_t
     call.reply_text(integer_text(cursor))
     call.reply_array(found.count)
     return add(call.replies, found.texts.at, found.texts.size) if found.count else 0
+
+
+cdef class SlotItems:
+    """Iterates over the keys of a slot: (key, value, expiry time or None)."""
+
+    cdef Store store
+    cdef uint32_t slot, index
+
+    def __iter__(self):
+        return self
+
+    def __next__(self):
+        cdef Slot *slot = &self.store.slots[self.slot]
+        cdef Entry *entry
+        while self.index < slot.room:
+            self.index += 1
+            if slot.words[self.index - 1]:
+                entry = entry_of(slot.words[self.index - 1])
+                end_ms = end_ms_of(entry) if entry.shape & VOLATILE else None
+                return key_object(entry), self.store.value_object(entry), end_ms
+        raise StopIteration

@@ -496,27 +496,6 @@ cdef class Store(Saving):
         return found
 
 
-cdef class SlotItems:
-    """Iterates over the keys of a slot: (key, value, expiry time or None)."""
-
-    cdef Store store
-    cdef uint32_t slot, index
-
-    def __iter__(self):
-        return self
-
-    def __next__(self):
-        cdef Slot *slot = &self.store.slots[self.slot]
-        cdef Entry *entry
-        while self.index < slot.room:
-            self.index += 1
-            if slot.words[self.index - 1]:
-                entry = entry_of(slot.words[self.index - 1])
-                end_ms = end_ms_of(entry) if entry.shape & VOLATILE else None
-                return key_object(entry), self.store.value_object(entry), end_ms
-        raise StopIteration
-
-
 cdef inline object string_or_error(value):
     if value is None or type(value) is bytes or type(value) is bytearray:
         return value

@@ -3,6 +3,7 @@
 import re
 import resource
 import sys
+from contextlib import suppress
 from itertools import count
 from pathlib import Path
 
@@ -93,3 +94,16 @@ def test_large_values_are_refused_in_time_too(name: str, maxmemory: str) -> None
         assert client.call("DBSIZE").value == 1 + number > 40
         client.call("FLUSHALL")
         wait_for(lambda: "OOM" not in str(client.call(name, "again", value).value))
+
+
+@pytest.mark.parametrize("appendonly", ["no", "yes"])
+def test_a_huge_request_costs_only_its_connection(appendonly: str) -> None:
+    with start_clustrio("--appendonly", appendonly) as server, client_of(server) as bystander:
+        _grant_only(server.pid, 100 * MB)
+        with client_of(server) as client:
+            assert client.call("RPUSH", "list", b"x" * 3 * MB).value == 1
+            # The client may still be sending when its connection is closed.
+            with suppress(ConnectionError):
+                assert "OOM" in str(client.call("RPUSH", "list", b"x" * 60 * MB).value)
+        assert bystander.call("RPUSH", "list", "x").value == 2
+        assert "The system has no memory for a request" in server.log()
