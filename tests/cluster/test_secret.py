@@ -2,12 +2,17 @@
 
 import socket
 from contextlib import suppress
+from pathlib import Path
 
 import pytest
+import trio
+from trio.testing import MockClock, memory_stream_pair
 
-from clustrio.gossip.signing import MAGIC, NONCE_BYTES, PROOF_BYTES
+from clustrio.gossip.signing import MAGIC, NONCE_BYTES, PROOF_BYTES, SignatureError
 from clustrio.node.config import Config
 from clustrio.node.config.syntax import ConfigFileError
+from clustrio.node.runtime.cluster.bus_secret import Greeter
+from clustrio.node.runtime.system.log import RedisLog
 from clustrio.tools.local.cluster import THREADS, LocalCluster
 from clustrio.tools.local.meeting import running
 from clustrio.tools.local.node import Node
@@ -114,6 +119,24 @@ def test_others_stay_outside(secret: str | None, reason: str) -> None:
             assert len(greeting) == len(MAGIC) + NONCE_BYTES
         assert member.log().count("Closing the cluster bus link") == 4
         assert NEW not in member.log()
+
+
+def test_a_node_that_hangs_up_once_may_only_be_ending(tmp_path: Path) -> None:
+    path = tmp_path / "log"
+    greeter = Greeter(Config(), RedisLog(str(path)))
+
+    async def hang_up_twice() -> None:
+        for is_logged in (False, True):
+            ours, theirs = memory_stream_pair()
+            await theirs.aclose()
+            with pytest.raises(SignatureError) as failure:
+                await greeter.greet(ours)
+            greeter.complain("to 127.0.0.1:16379", str(failure.value))
+            assert (path.exists() and "no cluster-secret" in path.read_text()) == is_logged
+            clock.jump(1)
+
+    clock = MockClock()
+    trio.run(hang_up_twice, clock=clock)
 
 
 @pytest.mark.slow

@@ -18,6 +18,9 @@ from ..system.log import RedisLog
 #: Within this time, no complaint is repeated, and there are at most `_COMPLAINTS_MAX`.
 _QUIET_S: Final = 60.0
 _COMPLAINTS_MAX: Final = 10
+_HUNG_UP: Final = "it hung up, probably because"
+#: A node that is ending hangs up, too, but only for a moment.
+_ENDING_S: Final = 0.5
 _NO_SECRET: Final = "it has no cluster-secret (Redis and Valkey have none)"
 ONLY_PEER_HAS_SECRET: Final = "it has a cluster-secret, and this node has none"
 
@@ -29,17 +32,18 @@ class Greeter:
         self._config = config
         self._log = log
         self._complaints: set[str] = set()
+        self._hung_up_at_s: dict[str, float] = {}
         self._quiet_until_s = float("-inf")
 
     async def greet(self, stream: trio.abc.Stream) -> Signer:
         """Begin a link that this node has opened; raises SignatureError."""
         nonce = os.urandom(NONCE_BYTES)
-        hung_up = f"it hung up, probably because {_NO_SECRET}"
+        hung_up = f"{_HUNG_UP} {_NO_SECRET}"
         greeting = await _exchange(stream, MAGIC + nonce, len(MAGIC) + NONCE_BYTES, hung_up)
         if not greeting.startswith(MAGIC):
             raise SignatureError("it is no cluster node")
         signer = self._renewed(Signer(nonce, greeting[len(MAGIC) :], is_outbound=True))
-        hung_up = "it hung up, probably because it has another cluster-secret"
+        hung_up = f"{_HUNG_UP} it has another cluster-secret"
         proof = await _exchange(stream, signer.sign(b""), PROOF_BYTES, hung_up)
         self._renewed(signer).check_proof(proof)
         return signer
@@ -74,9 +78,14 @@ class Greeter:
         """Log why a link is closed. Peers try again and again, and must not fill the log."""
         if not reason:
             return
-        if trio.current_time() >= self._quiet_until_s:
-            self._quiet_until_s = trio.current_time() + _QUIET_S
+        now_s = trio.current_time()
+        if now_s >= self._quiet_until_s:
+            self._quiet_until_s = now_s + _QUIET_S
             self._complaints.clear()
+            self._hung_up_at_s.clear()
+        is_doubtful = reason.startswith(_HUNG_UP)
+        if is_doubtful and now_s < self._hung_up_at_s.setdefault(peer, now_s) + _ENDING_S:
+            return
         text = f"Closing the cluster bus link {peer}: {reason}."
         if text not in self._complaints and len(self._complaints) < _COMPLAINTS_MAX:
             self._complaints.add(text)
