@@ -76,9 +76,9 @@ class Metrics:
 
 @frozen
 class Health:
-    """Report whether the node can serve requests, or whether it has a whole copy of its data."""
+    """Report whether the node can serve requests, has a whole copy of its data, or just runs."""
 
-    asks_ready: bool = False
+    path: str = "/health"
 
 
 #: Operations that are executed as commands.
@@ -163,14 +163,14 @@ def read_request_untrusted(request: Request, caller: Caller) -> Operation:
 
 
 def _read_report(method: str, path: str) -> Metrics | Health:
-    if path not in ("/metrics", "/health", "/ready"):
+    if path not in ("/metrics", "/health", "/ready", "/live"):
         raise RefusalError(
             404,
             "there is nothing at this path",
-            "use /cache/KEY, /cache/batch, /metrics, /health or /ready",
+            "use /cache/KEY, /cache/batch, /metrics, /health, /ready or /live",
         )
     _check_method(method, "GET")
-    return Metrics() if path == "/metrics" else Health(asks_ready=path == "/ready")
+    return Metrics() if path == "/metrics" else Health(path)
 
 
 def _check_method(method: str, *allowed: str) -> None:

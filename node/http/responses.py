@@ -193,7 +193,7 @@ def refusal_response(refusal: RefusalError) -> Response:
 
 
 def health_response(problem: str | None) -> Response:
-    """The response for `/health` and `/ready`."""
+    """The response for `/health`, `/ready` and `/live`."""
     if problem is None:
         return json_response(200, {"status": "ok"})
     return json_response(503, {"status": "unavailable", "reason": problem})

@@ -262,7 +262,9 @@ class HttpConnection:
     def _maybe_problem(self, question: requests.Health) -> str | None:
         machine, cluster = self._machine, self._machine.cluster
         replication = machine.replication
-        if question.asks_ready:
+        if question.path == "/live":
+            return None
+        if question.path == "/ready":
             return maybe_unready(machine.parts[Shutdown], machine.loading, replication, cluster)
         return maybe_problem(
             is_loading=machine.loading.is_active,

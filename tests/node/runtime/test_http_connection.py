@@ -238,6 +238,7 @@ def test_a_single_server_is_ready_while_it_has_its_data() -> None:
     assert _readiness(node) == ""
     node.machine.loading.is_active = True
     assert "loading" in _readiness(node)
+    assert Client(node).send(_request().replace(b"/cache/k", b"/live")).startswith(b"HTTP/1.1 200 ")
     node.machine.loading.is_active = False
     replication = node.machine.replication
     replication.follow("127.0.0.1", 1)
