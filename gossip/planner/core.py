@@ -121,6 +121,20 @@ class Planner:
         found = [] if declaration is None else self.search.strangers(declaration, self._peers)
         return [*self.plan.warnings, *found]
 
+    def needed_names(self) -> list[str] | None:
+        """The nodes that have data, or may be about to get some; None if that is not known."""
+        view, members = self._view, self._members.values()
+        if view is None or view.unassigned or any(m.presence is Presence.UNKNOWN for m in members):
+            return None
+        # Slots may be on their way to a spare, because of the previous shape.
+        is_changing = any(
+            node.facts.is_busy or self._statuses[node.node_id][1].declaration != self.declaration
+            for node in members
+            if node.is_up and node.node_id in self._statuses
+        )
+        needed_ids = self.plan.voter_ids | (self.plan.spare_ids if is_changing else frozenset())
+        return sorted({node.name for node in members if node.node_id in needed_ids})
+
     # ---- messages ----
 
     def on_probe(self, sender: NodeId, address: Address, probe: Probe, now: int) -> Identity | None:

@@ -159,6 +159,7 @@ class NodePlanning:
             "step": None if plan.step is None else plan.step.verb.value,
             "actor": None if plan.step is None else plan.step.actor_id,
             "spares": sorted(plan.spare_ids),
+            "needed": self._planner.needed_names(),
             "warnings": self._planner.warnings(),
             **self.shape_fields(),
         }

@@ -50,6 +50,8 @@ class NodePlan:
     replicas: int | None
     spare_ids: tuple[str, ...]
     warnings: tuple[str, ...]
+    #: The names of the nodes that are not safe to remove; None if the node cannot tell yet.
+    needed_names: tuple[str, ...] | None = None
 
 
 def maybe_plan(connection: Connection) -> NodePlan | None:
@@ -65,6 +67,7 @@ def maybe_plan(connection: Connection) -> NodePlan | None:
         fields["replicas"],
         tuple(map(bytes.decode, fields["spares"])),
         tuple(map(bytes.decode, fields["warnings"])),
+        None if fields.get("needed") is None else tuple(map(bytes.decode, fields["needed"])),
     )
 
 

@@ -3,21 +3,28 @@
 The nodes do the work: they add shards, move slots and empty surplus nodes. With --wait, the exit
 code is 0 when the cluster has its shape, or lacks only nodes that have yet to be started; then the
 spares are empty, and can be removed. It is 1 if a person has to act, or the time is over.
+
+With --wait-to-keep, it is 0 as soon as all nodes with other names are empty, even if the cluster is
+otherwise not in order. That is for scripts that are about to remove them.
 """
 
 import argparse
 import time
+from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from .connection import Connection
 from .diagnosis import NodePlan, maybe_plan
-from .failures import AdminError, UsageError
+from .failures import AdminError, ReplyError, UnreachableError, UsageError
 from .options import access_of, add_address, add_timeout, natural, seed_address, whole
 from .screen import Json, Report, Screen, count
 
 _POLL_S: Final = 0.2
 #: A node may be blocked for a moment, until it has heard from the others.
 _BLOCKED_S: Final = 5.0
+#: The address may be a name for several nodes, of which some are starting or stopping.
+_ABSENT_S: Final = 20.0
 _STYLES: Final = {"done": "green", "blocked": "red", "needs-nodes": "yellow"}
 
 
@@ -28,6 +35,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     add("--replicas", type=natural, metavar="N", help="the number of replicas in each shard")
     add("--off", action="store_true", help="leave the cluster to people from now on")
     add("--wait", action="store_true", help="wait until the nodes have done what they can")
+    add("--wait-to-keep", nargs="+", metavar="NAME", help="wait until all other nodes are empty")
     add_timeout(parser, 3600)
 
 
@@ -35,22 +43,22 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
     is_changed = options.shards is not None or options.replicas is not None
     if options.off and is_changed:
         raise UsageError("--off sets no shape: leave out --shards and --replicas")
+    kept: list[str] | None = options.wait_to_keep
+    waits = options.wait or kept is not None
+    is_over = _is_at_rest if kept is None else partial(_needs_only, kept)
+    patience_s = min(_ABSENT_S, options.timeout) if waits else 0
     with Connection(seed_address(options.address), access_of(options)) as connection:
-        plan = _plan(connection)
-        if options.off:
-            connection.call("CLUSTER", "SHAPE", "OFF")
-        elif is_changed:
-            shards = plan.shards if options.shards is None else options.shards
-            replicas = plan.replicas if options.replicas is None else options.replicas
-            if shards is None or replicas is None:
-                raise UsageError("the cluster has no shape yet: give --shards and --replicas")
-            connection.call("CLUSTER", "SHAPE", shards, replicas)
-        plan = _wait(connection, screen, options.timeout) if options.wait else _plan(connection)
+        ask = partial(_patiently, connection, screen, patience_s)
+        plan = ask(partial(_declare, options))
+        if waits:
+            plan = _wait(partial(ask, _plan), is_over, screen, options.timeout)
     if plan.shards is not None and plan.replicas is not None:
         screen.say(f"{count(plan.shards, 'shard')} with {count(plan.replicas, 'replica')} each")
     screen.say(f"{plan.state}: {plan.reason}", _STYLES.get(plan.state, ""))
     if plan.spare_ids:
         screen.say(f"  {count(len(plan.spare_ids), 'spare')}: empty, and safe to remove")
+    if others := [name for name in plan.needed_names or () if kept and name not in kept]:
+        screen.say(f"  not safe to remove: {', '.join(others)}", "red")
     for text in plan.warnings:
         screen.say(f"  warning: {text}", "yellow")
     fields: dict[str, Json] = {
@@ -59,9 +67,44 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
         "state": plan.state,
         "reason": plan.reason,
         "spares": plan.spare_ids,
+        "needed": plan.needed_names,
         "warnings": plan.warnings,
     }
-    return Report(_is_at_rest(plan) if options.wait else plan.state != "blocked", fields)
+    return Report(is_over(plan) if waits else plan.state != "blocked", fields)
+
+
+def _declare(options: argparse.Namespace, connection: Connection) -> NodePlan:
+    plan = _plan(connection)
+    if options.off:
+        connection.call("CLUSTER", "SHAPE", "OFF")
+    elif options.shards is not None or options.replicas is not None:
+        shards = plan.shards if options.shards is None else options.shards
+        replicas = plan.replicas if options.replicas is None else options.replicas
+        if shards is None or replicas is None:
+            raise UsageError("the cluster has no shape yet: give --shards and --replicas")
+        connection.call("CLUSTER", "SHAPE", shards, replicas)
+    return _plan(connection)
+
+
+def _patiently(
+    connection: Connection,
+    screen: Screen,
+    patience_s: float,
+    action: Callable[[Connection], NodePlan],
+) -> NodePlan:
+    """Try again while the node is away, or has not joined its cluster yet."""
+    ends = time.monotonic() + patience_s
+    while True:
+        try:
+            return action(connection)
+        except (UnreachableError, ReplyError) as failure:
+            text = failure.reply if isinstance(failure, ReplyError) else ""
+            is_passing = not text or text.startswith(("LOADING", "ERR This node is in no cluster"))
+            if not is_passing or time.monotonic() >= ends:
+                raise
+            screen.waiting(failure.text)
+        connection.close()
+        time.sleep(_POLL_S)
 
 
 def _plan(connection: Connection) -> NodePlan:
@@ -78,13 +121,22 @@ def _is_at_rest(plan: NodePlan) -> bool:
     )
 
 
-def _wait(connection: Connection, screen: Screen, timeout_s: float) -> NodePlan:
-    began = unblocked_at = time.monotonic()
+def _needs_only(names: list[str], plan: NodePlan) -> bool:
+    return plan.needed_names is not None and set(plan.needed_names) <= set(names)
+
+
+def _wait(
+    look: Callable[[], NodePlan],
+    is_over: Callable[[NodePlan], bool],
+    screen: Screen,
+    timeout_s: float,
+) -> NodePlan:
+    began = moving_at = time.monotonic()
     while True:
-        plan, now = _plan(connection), time.monotonic()
-        if plan.state != "blocked":
-            unblocked_at = now
-        if _is_at_rest(plan) or now - unblocked_at > _BLOCKED_S or now - began > timeout_s:
+        plan, now = look(), time.monotonic()
+        if plan.state != "blocked" and not _is_at_rest(plan):
+            moving_at = now
+        if is_over(plan) or now - moving_at > _BLOCKED_S or now - began > timeout_s:
             screen.waiting("")
             return plan
         screen.waiting(plan.reason)
