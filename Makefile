@@ -10,6 +10,7 @@ SOAK_MINUTES ?= 30
 SOAK_ARGUMENTS ?=
 BENCH_ARGUMENTS ?=
 UP_ARGUMENTS ?=
+KUBERNETES_ARGUMENTS ?=
 
 VENV := .venv
 BIN := $(VENV)/bin
@@ -36,10 +37,10 @@ SOURCE_LINK := $(VENV)/source/clustrio
 GENERATORS := $(patsubst tools/dev/gen/%.py,%,$(filter-out tools/dev/gen/__init__.py,$(wildcard tools/dev/gen/*.py)))
 
 .DEFAULT_GOAL := help
-.PHONY: help install up test test-all soak check format bench docs release clean
+.PHONY: help install up test test-all test-kubernetes soak check format bench docs release clean
 
 help: ## list the targets
-	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-10s %s\n", $$1, $$2 }' Makefile
+	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' Makefile
 
 install: $(STAMP) $(CORE) ## create the virtual environment and install everything into it
 
@@ -89,6 +90,9 @@ test: install ## run after each change: what is not marked slow (PYTEST_ARGUMENT
 
 test-all: install ## run all tests
 	$(BIN)/python -m pytest -n $(WORKERS) --dist worksteal $(PYTEST_ARGUMENTS)
+
+test-kubernetes: install ## try the chart on a real Kubernetes, as root (KUBERNETES_ARGUMENTS=--help)
+	$(BIN)/python -m clustrio.tests.deploy $(KUBERNETES_ARGUMENTS)
 
 soak: install ## run seeds, fuzzing, chaos and crash tests (SOAK_MINUTES=30)
 	$(BIN)/python -m clustrio.tests.soak --minutes $(SOAK_MINUTES) $(SOAK_ARGUMENTS)

@@ -1,4 +1,4 @@
-"""The versions of redis-server and valkey-server that Clustrio is compared with.
+"""The versions of redis-server and valkey-server that Clustrio is compared with, and helm.
 
     python -m clustrio.tests.support.engines
 
@@ -22,10 +22,12 @@ _INSTALLER: Final = "micromamba"
 
 @frozen
 class Engine:
-    """One server, and the package that contains it."""
+    """One server or tool, and the packages that contain it."""
 
     name: str
     package: str
+    program: str = "redis-server"
+    more_packages: tuple[str, ...] = ()
 
     @property
     def folder(self) -> Path:
@@ -35,7 +37,7 @@ class Engine:
     @property
     def is_here(self) -> bool:
         """Whether it was fetched."""
-        return (self.folder / "redis-server").exists()
+        return (self.folder / self.program).exists()
 
     def start(self, *arguments: str) -> ServerProcess:
         """Start a server."""
@@ -51,7 +53,8 @@ class Engine:
         shutil.rmtree(self._prefix, ignore_errors=True)
         command = (_INSTALLER, "create", "--yes", "--quiet", "--channel", "conda-forge")
         try:
-            subprocess.run([*command, "--prefix", self._prefix, self.package], check=True)
+            packages = (self.package, *self.more_packages)
+            subprocess.run([*command, "--prefix", self._prefix, *packages], check=True)
         except BaseException:
             shutil.rmtree(self._prefix, ignore_errors=True)
             raise
@@ -63,6 +66,8 @@ REDIS_7_4: Final = Engine("redis-7.4", "redis-server=7.4.7")
 REDIS_8_8: Final = Engine("redis-8.8", "redis-server=8.8.0")
 VALKEY_9_1: Final = Engine("valkey-9.1", "valkey-server=9.1.0")
 NEWEST: Final = (REDIS_8_8, VALKEY_9_1)
+#: They check the files in tools/deploy.
+HELM: Final = Engine("helm", "kubernetes-helm=4", "helm", ("docker-compose",))
 
 
 def are_here() -> bool:
@@ -72,7 +77,7 @@ def are_here() -> bool:
 
 def main() -> int:
     """Fetch what is missing; the exit code is 1 if that fails."""
-    missing = [engine for engine in (REDIS_7_4, *NEWEST) if not engine.is_here]
+    missing = [engine for engine in (REDIS_7_4, *NEWEST, HELM) if not engine.is_here]
     if missing and shutil.which(_INSTALLER) is None:
         print(f"without {_INSTALLER}, there is nothing to compare with: tests will be skipped")
         return 0

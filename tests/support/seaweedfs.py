@@ -15,7 +15,7 @@ _PARTS = ("master", "volume", "filer", "s3")
 
 
 @contextmanager
-def start_seaweedfs(bucket: str) -> Iterator[dict[str, str]]:
+def start_seaweedfs(bucket: str, host: str = "127.0.0.1") -> Iterator[dict[str, str]]:
     """A server with an empty bucket; yields the environment variables for its clients."""
     with ExitStack() as exits:
         folder = exits.enter_context(TemporaryDirectory(prefix="weed"))
@@ -28,11 +28,11 @@ def start_seaweedfs(bucket: str) -> Iterator[dict[str, str]]:
         variables = {
             "AWS_ACCESS_KEY_ID": "tests",
             "AWS_SECRET_ACCESS_KEY": "the-secret-of-the-tests",
-            "AWS_ENDPOINT_URL": f"http://127.0.0.1:{ports['s3']}",
+            "AWS_ENDPOINT_URL": f"http://{host}:{ports['s3']}",
             "AWS_ALLOW_HTTP": "true",
         }
         words = [
-            *("weed", "server", "-s3", f"-dir={folder}", "-ip=127.0.0.1", "-ip.bind=127.0.0.1"),
+            *("weed", "server", "-s3", f"-dir={folder}", f"-ip={host}", f"-ip.bind={host}"),
             *("-master.telemetry=false", "-master.peers=none", "-master.volumeSizeLimitMB=64"),
             *("-volume.max=32", "-s3.port.iceberg=0"),
             *(f"-{part}.port={port}" for part, port in ports.items()),
@@ -46,7 +46,7 @@ def start_seaweedfs(bucket: str) -> Iterator[dict[str, str]]:
         exits.callback(server.kill)
         wait_for(lambda: "Start Seaweed S3 API Server" in log.read_text() or server.poll())
         assert server.poll() is None, log.read_text()
-        shell = ["weed", "shell", f"-master=127.0.0.1:{ports['master']}"]
+        shell = ["weed", "shell", f"-master={host}:{ports['master']}"]
         create = f"s3.bucket.create -name {bucket}\n"
         subprocess.run(shell, input=create, text=True, cwd=folder, check=True, timeout=60)
         yield variables

@@ -1,6 +1,6 @@
 # A cluster for development, and an application that uses it:
 #
-#     docker compose -f tools/deploy/compose.yaml up
+#     docker compose -f tools/deploy/compose.local.yaml up
 #
 # The nodes tell clients to connect to 127.0.0.1. That is right for programs on your machine, and for
 # the application, too, since it shares the network of the cluster.

@@ -7,13 +7,14 @@ all acknowledged writes are looked up. Exit code 1: a write was lost, or a clien
 
 import argparse
 import json
+import random
 import sys
 import threading
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, closing, contextmanager, suppress
 from http.client import HTTPConnection
 from itertools import count
 from typing import Final
@@ -23,8 +24,10 @@ from attrs import asdict, define, field
 from ....node.client.channel import Command, Reply
 from ....node.client.exchange import Done, Exchange, Send
 from ....node.client.topology import Topology
+from ....slots.address import Address
 from ....slots.hashing import key_slot
-from ...common.wire import Wire, connect
+from ...admin.connection import Access, Connection, close_all
+from ...admin.failures import AdminError
 from ...local.cluster import LocalCluster
 from ...local.node import Node
 from ...local.ports import reserve_port
@@ -35,6 +38,7 @@ from .failover import render
 _CLIENT_COUNT: Final = 4
 _DEFAULT_TIMEOUT_MS: Final = 15_000
 _PATIENCE_S: Final = 60.0
+_RETRY_S: Final = 0.02
 _VALUE_BYTES: Final = 1_000
 #: Each client uses a few slots of each shard.
 _TAG_COUNT: Final = 32
@@ -57,16 +61,19 @@ class Result:
 class Client:
     """Follows redirects, repeats requests whose connection breaks, and hides no error reply."""
 
-    def __init__(self, cluster: LocalCluster) -> None:
-        self._topology = Topology([(HOST, node.port) for node in cluster.nodes])
-        self._wires: dict[int, Wire] = {}
+    def __init__(self, seeds: Callable[[], Sequence[Address]], access: Access) -> None:
+        """`seeds` returns the present addresses of the nodes, as a name in the DNS does."""
+        self._seeds, self._access = seeds, access
+        self._topology = Topology(seeds())
+        self._connections: dict[Address, Connection] = {}
         self.acknowledged: list[str] = []
         self.errors = Counter[str]()
         self.longest_s = 0.0
+        #: When a request last failed, by the wall clock.
+        self.failed_at = 0.0
 
     def close(self) -> None:
-        for wire in self._wires.values():
-            wire.close()
+        close_all(self._connections.values())
 
     def call(self, key: str, *commands: Command) -> list[Reply]:
         """Run commands on the slot of a key, until none of them gets an error."""
@@ -76,24 +83,34 @@ class Client:
             if time.monotonic() > ends_s:
                 raise TimeoutError(f"no node answers for {key}: {dict(self.errors)}")
             time.sleep(send.pause_ms / 1000)
-            try:
-                replies = self._ask(send.address.port, send.commands)
-            except OSError:
-                if (wire := self._wires.pop(send.address.port, None)) is not None:
-                    wire.close()
-                exchange.failed(was_sent=True)
-                continue
-            texts = [str(reply) for reply in replies if isinstance(reply, Exception)]
-            self.errors.update(text for text in texts if not text.startswith("MOVED"))
-            exchange.answered(replies)
+            with suppress(AdminError):
+                replies = self._ask(send.address, send.commands)
+                texts = [str(reply) for reply in replies if isinstance(reply, Exception)]
+                self.errors.update(text for text in texts if not text.startswith("MOVED"))
+                if not any(text.startswith("CLUSTERDOWN") for text in texts):
+                    exchange.answered(replies)
+                    continue
+            self.failed_at = time.time()
+            self._learn(send.address)
+            time.sleep(_RETRY_S)
+            exchange = Exchange(self._topology, exchange.slot, *commands)
         assert isinstance(exchange.step, Done)
         return exchange.step.replies
 
-    def _ask(self, port: int, commands: Sequence[Command]) -> list[Reply]:
-        if port not in self._wires:
-            self._wires[port] = Wire(connect(HOST, port, _PATIENCE_S))
-        self._wires[port].send(*commands)
-        return [self._wires[port].read() for _ in commands]
+    def _ask(self, address: Address, commands: Sequence[Command]) -> list[Reply]:
+        if address not in self._connections:
+            self._connections[address] = Connection(address, self._access)
+        return self._connections[address].replies(commands)
+
+    def _learn(self, suspect: Address) -> None:
+        """Ask another node who serves the slots."""
+        others = [address for address in self._seeds() if address != suspect]
+        for address in random.sample(others, len(others)):
+            with suppress(AdminError):
+                (slots,) = self._ask(address, [["CLUSTER", "SLOTS"]])
+                self._topology = Topology([address])
+                self._topology.learn(slots, address.host)
+                return
 
     def work(self, name: int, is_over: threading.Event, pause_s: float) -> None:
         """Write new keys, and read them."""
@@ -115,9 +132,9 @@ class Client:
         return len(self.acknowledged) - sum(each for each in found if isinstance(each, int))
 
 
-def unreadiness(http_port: int) -> str:
+def unreadiness(http_port: int, host: str = HOST) -> str:
     """Why a node is not ready; empty if it is."""
-    with closing(HTTPConnection(HOST, http_port, timeout=_PATIENCE_S)) as connection:
+    with closing(HTTPConnection(host, http_port, timeout=_PATIENCE_S)) as connection:
         connection.request("GET", "/ready")
         response = connection.getresponse()
         return "" if response.status == 200 else str(json.loads(response.read())["reason"])
@@ -164,7 +181,11 @@ def restart_all(
     with _running(options, timeout_ms) as (cluster, wait), ExitStack() as stack:
         for node in cluster.nodes:
             wait(node)
-        clients = [stack.enter_context(closing(Client(cluster))) for _ in range(_CLIENT_COUNT)]
+        seeds = [Address(HOST, node.port) for node in cluster.nodes]
+        access = Access(timeout_s=_PATIENCE_S)
+        clients = [
+            stack.enter_context(closing(Client(seeds.copy, access))) for _ in range(_CLIENT_COUNT)
+        ]
         is_over = threading.Event()
         with ThreadPoolExecutor(len(clients)) as pool:
             jobs = [pool.submit(each.work, n, is_over, pause_s) for n, each in enumerate(clients)]

@@ -1,0 +1,183 @@
+"""Tries the Helm chart on a real Kubernetes: `make test-kubernetes`.
+
+It builds the image, starts a Kubernetes of three machines on this one, runs the scenarios, and
+cleans up. That needs root on Debian 12 with control groups v1, and micromamba. Exit code 1: a
+scenario has failed, or a count is above its limit. Times are only marked.
+"""
+
+import argparse
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import time
+import traceback
+from collections.abc import Sequence
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Final, NoReturn
+
+from clustrio.tools.admin.failures import AdminError
+from clustrio.tools.dev import ROOT
+from clustrio.tools.dev.bench.failover import render
+
+from ..support.engines import HELM, Engine
+from ..support.seaweedfs import start_seaweedfs
+from .kubernetes import SANDBOX_SCRIPTS, STORE_SECRET, Namespace, Release
+from .scenarios import NEED_SANDBOX, SUITES, Scenario, install
+from .trial import Figure, Trial
+
+#: Later versions want control groups v2.
+_KUBERNETES: Final = Engine(
+    "Kubernetes",
+    "kubernetes-server=1.34",
+    "kubelet",
+    ("kubernetes-node=1.34", "kubernetes-client=1.34", "etcd", "coredns", "seaweedfs"),
+)
+_DEBIAN: Final = {
+    "containerd": "containerd",
+    "runc": "runc",
+    "/usr/lib/cni/bridge": "containernetworking-plugins",
+    "buildah": "buildah",
+    "mmdebstrap": "mmdebstrap",
+    "ip": "iproute2",
+    "iptables": "iptables",
+    "openssl": "openssl",
+}
+_LOGS: Final = ROOT / "build" / "kubernetes"
+_KEY_COUNT: Final = 60_000
+_FAILURES: Final = (AssertionError, AdminError, OSError, subprocess.SubprocessError)
+
+
+def _parser() -> argparse.ArgumentParser:
+    names = dict.fromkeys(each.__name__ for _, suite in SUITES.values() for each in suite)
+    parser = argparse.ArgumentParser(prog="python -m clustrio.tests.deploy", description=__doc__)
+    add = parser.add_argument
+    add("--setups", nargs="+", choices=SUITES, default=list(SUITES), help="(default: all)")
+    add("--scenarios", nargs="+", choices=("install", *names), help="(default: all)")
+    add("--installs", type=int, default=20, metavar="N", help="repeats of install (default: 20)")
+    add("--quick", action="store_true", help="put the working tree on top of the last image")
+    add(
+        "--existing-cluster",
+        metavar="IMAGE:TAG",
+        help="use a new namespace in the cluster of KUBECONFIG, which can pull this image. Its "
+        "pods must be reachable from here. Scenarios that disturb machines are left out",
+    )
+    add("--in-sandbox", type=Path, help=argparse.SUPPRESS)
+    return parser
+
+
+class _Run:
+    """The scenarios, and their figures."""
+
+    def __init__(self, namespace: Namespace) -> None:
+        self._release = Release(namespace)
+        self._case = ""
+        #: The worst of each figure, and how often it was taken.
+        self._worst: dict[tuple[str, str], tuple[Figure, int]] = {}
+
+    def _report(self, figure: Figure) -> None:
+        if figure.value or figure.is_time:
+            print(f"    {figure.name}: {' '.join(_cells(figure)[::2])}", flush=True)
+        worst, times = self._worst.get((self._case, figure.name), (figure, 0))
+        self._worst[self._case, figure.name] = max(figure, worst, key=lambda f: f.value), times + 1
+
+    def suite(self, name: str, scenarios: Sequence[Scenario | None]) -> None:
+        """None stands for a new installation. After a failure, there is one, too."""
+        trial, is_usable = Trial(self._release, _KEY_COUNT, self._report), False
+        for scenario in scenarios:
+            title = "install" if scenario is None else scenario.__name__
+            print(f"{time.strftime('%X')} {name}: {title}", flush=True)
+            try:
+                if scenario is None or not is_usable:
+                    self._case = f"{name}: install"
+                    self._release.uninstall()
+                    install(trial, SUITES[name][0])
+                if scenario is not None:
+                    self._case = f"{name}: {title}"
+                    if not is_usable:
+                        trial.fill()
+                    scenario(trial)
+                trial.check()
+                is_usable = scenario is not None
+            except _FAILURES as failure:
+                traceback.print_exc()
+                is_usable = False
+                trial.count("failures", 1, detail=str(failure).strip().partition("\n")[0])
+        self._release.uninstall()
+
+    def summarize(self) -> int:
+        rows = [("case", "figure", "worst", "limit", "")]
+        for (case, name), (figure, times) in self._worst.items():
+            rows.append((case, name + (f" ({times} times)" if times > 1 else ""), *_cells(figure)))
+        print(f"\n{render(rows, is_markdown=False)}\n\nThe logs of the pods are in {_LOGS}.")
+        return int(any(f.is_missed and not f.is_time for f, _ in self._worst.values()))
+
+
+def _cells(figure: Figure) -> tuple[str, str, str]:
+    value = f"{figure.value:.2f} s" if figure.is_time else f"{figure.value:.0f}"
+    limit = "" if figure.limit is None else f"{figure.limit:g}{' s' * figure.is_time}"
+    verdict = ("slow" if figure.is_time else "FAILED") if figure.is_missed else ""
+    return value, limit, f"{verdict} {figure.detail[:200]}".strip()
+
+
+def _run(options: argparse.Namespace) -> int:
+    shutil.rmtree(_LOGS, ignore_errors=True)
+    _LOGS.mkdir(parents=True)
+    image, sandbox = options.existing_cluster or "localhost/clustrio:test", options.in_sandbox
+    namespace = Namespace(f"clustrio-test-{os.urandom(3).hex()}", image, _LOGS, sandbox)
+    run, wanted = _Run(namespace), options.scenarios
+    with ExitStack() as exits:
+        namespace.kubectl("create", "namespace", namespace.name)
+        exits.callback(namespace.kubectl, "delete", "namespace", namespace.name, "--wait=false")
+        if sandbox and (wanted is None or "backup" in wanted):
+            variables = exits.enter_context(start_seaweedfs("backups", "10.77.0.1"))
+            words = [f"--from-literal={name}={value}" for name, value in variables.items()]
+            namespace.kubectl("create", "secret", "generic", STORE_SECRET, *words)
+        for name in options.setups:
+            suite = [each for each in SUITES[name][1] if sandbox or each not in NEED_SANDBOX]
+            suite = [each for each in suite if wanted is None or each.__name__ in wanted]
+            repeats = options.installs if name == options.setups[0] else 0
+            installs = [None] * repeats if wanted is None or "install" in wanted else []
+            run.suite(name, [*installs, *suite])
+    return run.summarize()
+
+
+def _start_sandbox(arguments: Sequence[str], *, is_quick: bool) -> NoReturn:
+    if os.geteuid() or not Path("/sys/fs/cgroup/memory").is_dir():
+        sys.exit("this takes root and control groups v1; elsewhere, use --existing-cluster")
+    if missing := [package for path, package in _DEBIAN.items() if not shutil.which(path)]:
+        sys.exit(f"first run: apt-get install --no-install-recommends {' '.join(missing)}")
+    for engine in (HELM, _KUBERNETES):
+        if not engine.is_here:
+            if not shutil.which("micromamba"):
+                sys.exit(f"{engine.name} comes from conda-forge: install micromamba")
+            print(f"installing {engine.name}", flush=True)
+            engine.fetch()
+        os.environ["PATH"] += f":{engine.folder}"
+    images = _KUBERNETES.folder.parents[2] / "kubernetes" / "images"
+    print("building the image", flush=True)
+    way = "quick" if is_quick else "full"
+    if subprocess.call([SANDBOX_SCRIPTS / "image.sh", images, sys.executable, way]):
+        sys.exit("the image cannot be built")
+    again = f'exec "$0" -m {__package__} --in-sandbox "$SANDBOX" "$@"'
+    script = str(SANDBOX_SCRIPTS / "run.sh")
+    os.execv(script, [script, str(images), "sh", "-c", again, sys.executable, *arguments])
+
+
+def main(arguments: Sequence[str]) -> int:
+    options = _parser().parse_args(arguments)
+    if options.existing_cluster and not os.environ.get("KUBECONFIG"):
+        sys.exit("--existing-cluster needs KUBECONFIG")
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    try:
+        if options.existing_cluster or options.in_sandbox:
+            return _run(options)
+        _start_sandbox(arguments, is_quick=options.quick)
+    except KeyboardInterrupt:
+        return 130
+
+
+if __name__ == "__main__":
+    sys.exit(main(sys.argv[1:]))

@@ -1,0 +1,256 @@
+"""A release of the chart, operated with helm and kubectl."""
+
+import base64
+import json
+import subprocess
+import threading
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import ExitStack, contextmanager
+from datetime import datetime
+from ipaddress import ip_address
+from itertools import count
+from pathlib import Path
+from typing import Any, Final
+
+from attrs import evolve, frozen
+
+from clustrio.slots.address import Address
+from clustrio.tools.dev import ROOT
+
+from ..admin.shell import Result
+from ..support.waiting import wait_for
+from .deployment import Pod, Setup
+
+CHART: Final = ROOT / "tools" / "deploy" / "chart"
+SANDBOX_SCRIPTS: Final = Path(__file__).parent / "sandbox"
+#: The Secret with the variables for the object store.
+STORE_SECRET: Final = "store"
+_PATIENCE: Final = "--timeout=300s"
+_NUMBERS: Final = count()
+
+
+@frozen
+class Namespace:
+    """Where releases are installed."""
+
+    name: str
+    image: str
+    logs: Path
+    #: The files of our own Kubernetes; None in any other.
+    sandbox: Path | None = None
+
+    def command(self, program: str, *words: str) -> list[str]:
+        return [program, "--namespace", self.name, *words]
+
+    def run(self, program: str, *words: str) -> Result:
+        command = self.command(program, *words)
+        done = subprocess.run(command, capture_output=True, text=True, timeout=600, check=False)
+        return Result(done.returncode, done.stdout, done.stderr)
+
+    def kubectl(self, *words: str) -> str:
+        return self.run("kubectl", *words).must().out
+
+
+class Release:
+    """See `Deployment`."""
+
+    node_timeout_ms = 5_000
+
+    def __init__(self, namespace: Namespace, name: str = "cache") -> None:
+        self._namespace, self._name = namespace, name
+        self._kubectl = namespace.kubectl
+        self._selector = f"--selector=app.kubernetes.io/instance={name}"
+        self.setup, self.password = Setup(), ""
+        self._exits = ExitStack()
+        #: The pods as the API describes them, by name.
+        self._objects: dict[str, Any] = {}
+        self._restarts: dict[str, int] = {}
+        self._intended_count = 0
+        self._logged: set[str] = set()
+
+    # ---- helm ----
+
+    def install(self, setup: Setup) -> None:
+        self.setup, self._objects, self._restarts = setup, {}, {}
+        self._intended_count = 0
+        self._watch()
+        repository, _, tag = self._namespace.image.rpartition(":")
+        values = {
+            "image.repository": repository,
+            "image.tag": tag,
+            "shards": setup.shards,
+            "replicas": setup.replicas,
+            "durable": json.dumps(setup.is_durable),
+            "persistence.enabled": json.dumps(setup.has_volumes),
+            "resources.limits.memory": "256Mi",
+            "resources.requests.cpu": "100m",
+            "backup.destination": "s3://backups/cache",
+            "backup.existingSecret": STORE_SECRET,
+        }
+        words = [f"--set={name}={value}" for name, value in values.items()]
+        self._helm("install", str(CHART), *words, "--wait", _PATIENCE).must()
+        text = self._kubectl("get", "secret", self._name, "--output=jsonpath={.data.password}")
+        self.password = base64.b64decode(text).decode()
+
+    def uninstall(self) -> None:
+        self._helm("uninstall", "--ignore-not-found").must()
+        self._kubectl("delete", "jobs,pods,pvc", self._selector, "--now")
+        self._exits.close()
+
+    def change(self, *words: str) -> Result:
+        """`helm upgrade`."""
+        return self._helm("upgrade", str(CHART), "--reuse-values", _PATIENCE, *words)
+
+    def upgrade(self) -> None:
+        before = {pod.started_at for pod in self.pods().values()}
+        self.change(f"--set=podAnnotations.round={next(_NUMBERS)}", "--wait").must()
+        assert not before & {pod.started_at for pod in self.pods().values()}
+
+    def reshape(self, shards: int, replicas: int) -> str:
+        result = self.change(f"--set=shards={shards},replicas={replicas}")
+        if result.code:
+            return result.out + result.err
+        self.setup = evolve(self.setup, shards=shards, replicas=replicas)
+        return ""
+
+    def roll_back(self) -> None:
+        self._helm("rollback", "--wait", _PATIENCE).must()
+
+    def _helm(self, verb: str, *words: str) -> Result:
+        return self._namespace.run("helm", verb, self._name, *words)
+
+    def another(self) -> "Release":
+        return Release(self._namespace, "other")
+
+    # ---- looking ----
+
+    def _watch(self) -> None:
+        words = ["get", "pods", f"{self._selector},app.kubernetes.io/component=node", "--watch"]
+        words += ["--output-watch-events", '--output=jsonpath={@}{"\\n"}']
+        watch = self._start(words, subprocess.PIPE)
+
+        def follow() -> None:
+            for event in map(json.loads, watch.stdout or ()):
+                self._on_event(event["type"], event["object"])
+
+        threading.Thread(target=follow, daemon=True).start()
+
+    def _start(self, words: list[str], output: Any) -> "subprocess.Popen[bytes]":
+        command = self._namespace.command("kubectl", *words)
+        process = subprocess.Popen(command, stdout=output, stderr=subprocess.DEVNULL)
+        self._exits.callback(process.wait)
+        self._exits.callback(process.kill)
+        return process
+
+    def _on_event(self, kind: str, found: Any) -> None:
+        name = found["metadata"]["name"]
+        others = {key: value for key, value in self._objects.items() if key != name}
+        self._objects = others if kind == "DELETED" else {**others, name: found}
+        for status in found["status"].get("containerStatuses", ()):
+            self._restarts[found["metadata"]["uid"]] = status["restartCount"]
+            if "running" in status["state"] and status["containerID"] not in self._logged:
+                self._logged.add(status["containerID"])
+                with (self._namespace.logs / f"{name}.log").open("ab") as log:
+                    self._start(["logs", "--follow", name], log)
+
+    def pods(self) -> Mapping[int, Pod]:
+        pods = {}
+        for name, found in self._objects.items():
+            status, number = found["status"], int(name.rpartition("-")[2])
+            (container,) = status.get("containerStatuses", [{"state": {}}])
+            running = container["state"].get("running")
+            if running and "podIP" in status and "deletionTimestamp" not in found["metadata"]:
+                machine = found["spec"]["nodeName"]
+                zone = found["metadata"]["labels"].get("topology.kubernetes.io/zone", machine)
+                # Rounded down to seconds, so the times since then are too long.
+                started_at = datetime.fromisoformat(running["startedAt"]).timestamp()
+                address, is_ready = Address(status["podIP"], 6379), container["ready"]
+                pods[number] = Pod(number, address, machine, zone, started_at, is_ready)
+        return pods
+
+    def are_ready(self) -> bool:
+        ready = [pod for pod in self.pods().values() if pod.is_ready]
+        return len(self._objects) == len(ready) == self.setup.size
+
+    def crash_count(self) -> int:
+        return sum(list(self._restarts.values())) - self._intended_count
+
+    def forget_crashes(self) -> None:
+        """Those so far were intended."""
+        self._intended_count += self.crash_count()
+
+    def admin(self, *words: str) -> Result:
+        command = ("clustrio", "cluster", words[0], "127.0.0.1:6379", *words[1:])
+        return self._namespace.run("kubectl", "exec", f"{self._name}-0", "--", *command)
+
+    # ---- kubectl ----
+
+    def drain(self, machine: str) -> None:
+        try:
+            self._kubectl("drain", machine, "--delete-emptydir-data", _PATIENCE)
+            wait_for(self.are_ready)
+        finally:
+            self._kubectl("uncordon", machine)
+
+    def delete(self, numbers: Collection[int], *, with_volumes: bool = False) -> None:
+        names = [f"{self._name}-{number}" for number in numbers]
+        if with_volumes and self.setup.has_volumes:
+            self._kubectl("delete", "pvc", *(f"data-{name}" for name in names), "--wait=false")
+        self._kubectl("delete", "pod", *names)
+
+    def back_up(self) -> None:
+        self._run_job("backup")
+
+    def restore(self) -> None:
+        self._run_job("restore")
+
+    def _run_job(self, verb: str) -> None:
+        job = f"{verb}-{next(_NUMBERS)}"
+        self._kubectl("create", "job", job, f"--from=cronjob/{self._name}-{verb}")
+        self._kubectl("wait", f"job/{job}", "--for=jsonpath={.status.conditions[0]}", _PATIENCE)
+        outcome = self._kubectl("get", f"job/{job}", "--output=jsonpath={.status.conditions}")
+        log = self._kubectl("logs", f"job/{job}")
+        (self._namespace.logs / f"{job}.log").write_text(log)
+        assert "Fail" not in outcome, log
+        self._kubectl("delete", f"job/{job}")
+
+    # ---- the machines of the sandbox ----
+
+    @contextmanager
+    def crashed(self, machine: str) -> Iterator[None]:
+        numbers = [pod.number for pod in self.pods().values() if pod.machine == machine]
+        count_before = self.crash_count()
+        subprocess.run(["bash", SANDBOX_SCRIPTS / "power.sh", "off", machine], check=True)
+        try:
+            yield
+        finally:
+            subprocess.run(["bash", SANDBOX_SCRIPTS / "power.sh", "on", machine], check=True)
+        wait_for(lambda: self.crash_count() >= count_before + len(numbers))
+        self._intended_count += len(numbers)
+
+    @contextmanager
+    def displaced(self, number: int, *, has_secret: bool) -> Iterator[Address]:
+        assert self._namespace.sandbox is not None
+        pod, found = self.pods()[number], self._objects[f"{self._name}-{number}"]
+        variables = found["spec"]["containers"][0]["env"][: 1 + has_secret]
+        variables += [] if has_secret else [{"name": "CLUSTER_SECRET", "value": "another" * 3}]
+        command = "clustrio-node --cluster-join 127.0.0.1 --cluster-shards 1 --cluster-replicas 0"
+        container = {"name": "node", "image": self._namespace.image, "command": command.split()}
+        spec = {"nodeName": pod.machine, "containers": [{**container, "env": variables}]}
+        self._kubectl("cordon", "--selector=kubernetes.io/hostname")
+        try:
+            self.delete([number])
+            # The next pod on that machine gets the address after this one.
+            last = (
+                self._namespace.sandbox / pod.machine / "lib/cni/networks/pods/last_reserved_ip.0"
+            )
+            last.write_text(str(ip_address(pod.address.host) - 1))
+            overrides = json.dumps({"spec": spec})
+            self._kubectl("run", "stranger", "--image=none", f"--overrides={overrides}")
+            self._kubectl("wait", "pod/stranger", "--for=condition=Ready", _PATIENCE)
+            host = self._kubectl("get", "pod/stranger", "--output=jsonpath={.status.podIP}")
+            assert host == pod.address.host
+            yield pod.address
+        finally:
+            self._kubectl("delete", "pod/stranger", "--ignore-not-found")
+            self._kubectl("uncordon", "--selector=kubernetes.io/hostname")

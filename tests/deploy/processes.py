@@ -1,0 +1,181 @@
+"""Plain processes that are treated as Kubernetes treats the pods of the chart.
+
+All start with the same command. Only what tells two machines apart differs, and each start is at a
+new address.
+"""
+
+import shutil
+import signal
+import time
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import ExitStack, contextmanager, suppress
+from itertools import cycle
+from pathlib import Path
+from typing import Final
+
+from attrs import evolve
+
+from clustrio.slots.address import Address
+from clustrio.tools.dev.bench.restarts import unreadiness
+from clustrio.tools.local.forks import Fork
+from clustrio.tools.local.ports import reserve_port
+
+from ..admin.shell import Result, admin
+from ..support.forked import fork_server
+from ..support.waiting import PATIENCE_S, wait_for
+from .deployment import Pod, Setup
+
+_SECRET: Final = "0123456789abcdef"
+_MACHINES: Final = ("a", "b", "c")
+#: So few that nodes often get the former address of another.
+_HOSTS: Final = tuple(f"127.0.0.{number}" for number in range(10, 20))
+
+
+class Processes:
+    """See `Deployment`."""
+
+    password = "the password"
+    node_timeout_ms = 1_000
+
+    def __init__(self, folder: Path, name: str = "cache") -> None:
+        self._folder, self._name = folder, name
+        self.setup = Setup()
+        self._exits = ExitStack()
+        self._hosts = cycle(_HOSTS)
+        self._pods: dict[int, Pod] = {}
+        self._processes: dict[int, Fork] = {}
+        self._port = self._http_port = 0
+
+    def install(self, setup: Setup) -> None:
+        reserved = [reserve_port(), reserve_port()]
+        for each in reserved:
+            self._exits.callback(each.release)
+        self.setup, (self._port, self._http_port) = setup, (each.port for each in reserved)
+        self._start(range(setup.size))
+        wait_for(self.are_ready)
+
+    def uninstall(self) -> None:
+        self._stop(list(self._pods), signal.SIGKILL, with_volumes=True)
+        self._exits.close()
+
+    def another(self) -> "Processes":
+        return Processes(self._folder, "other")
+
+    def pods(self) -> Mapping[int, Pod]:
+        return dict(self._pods)
+
+    def are_ready(self) -> bool:
+        assert not self.crash_count(), f"a node has ended; see the logs in {self._folder}"
+        for pod in list(self._pods.values()):
+            with suppress(ConnectionError):
+                is_ready = not unreadiness(self._http_port, pod.address.host)
+                self._pods[pod.number] = evolve(pod, is_ready=is_ready)
+        return all(pod.is_ready for pod in self._pods.values())
+
+    def crash_count(self) -> int:
+        return sum(process.poll() is not None for process in self._processes.values())
+
+    def admin(self, *words: str) -> Result:
+        address = self._pods[min(self._pods)].address
+        return admin(words[0], address, *words[1:], extra={"REDISCLI_AUTH": self.password})
+
+    def upgrade(self) -> None:
+        for number in sorted(self._pods, reverse=True):
+            self.delete([number])
+            wait_for(self.are_ready)
+
+    def reshape(self, shards: int, replicas: int) -> str:
+        setup = evolve(self.setup, shards=shards, replicas=replicas)
+        names = [f"{self._name}-{number}" for number in range(setup.size)]
+        words = (f"--shards={shards}", f"--replicas={replicas}", "--wait-to-keep", *names)
+        result = self.admin("shape", *words)
+        if result.code:
+            return result.out + result.err
+        self.setup = setup
+        surplus = [number for number in self._pods if number >= setup.size]
+        self._stop(surplus, signal.SIGTERM, with_volumes=True)
+        self._start(range(len(self._pods), setup.size))
+        return ""
+
+    def roll_back(self) -> None:
+        assert self.reshape(self.setup.shards, self.setup.replicas) == ""
+
+    def drain(self, machine: str) -> None:
+        for number in self._numbers_on(machine):
+            self._stop([number], signal.SIGTERM)
+            self._start([number], [each for each in _MACHINES if each != machine])
+            wait_for(self.are_ready)
+
+    def delete(self, numbers: Collection[int], *, with_volumes: bool = False) -> None:
+        self._stop(numbers, signal.SIGTERM, with_volumes=with_volumes)
+        self._start(numbers)
+
+    @contextmanager
+    def crashed(self, machine: str) -> Iterator[None]:
+        numbers = self._numbers_on(machine)
+        for number in numbers:
+            self._processes[number].send_signal(signal.SIGSTOP)
+        yield
+        self._stop(numbers, signal.SIGKILL)
+        self._start(numbers, [machine])
+
+    @contextmanager
+    def displaced(self, number: int, *, has_secret: bool) -> Iterator[Address]:
+        address = self._pods[number].address
+        self._stop([number], signal.SIGTERM)
+        words = ["--cluster-join", address.host, "--cluster-shards", "1", "--cluster-replicas", "0"]
+        words += ["--cluster-secret", _SECRET if has_secret else _SECRET[::-1]]
+        stranger = self._fork(f"stranger-{has_secret}", address, words)
+        try:
+            yield address
+        finally:
+            stranger.kill()
+            stranger.wait()
+        self._start([number])
+
+    def back_up(self) -> None:
+        self.admin("backup", str(self._folder / "backups"), "--keep=2").must()
+
+    def restore(self) -> None:
+        self.admin("restore", str(self._folder / "backups"), "--yes").must()
+
+    def _numbers_on(self, machine: str) -> list[int]:
+        return [pod.number for pod in self._pods.values() if pod.machine == machine]
+
+    def _start(self, numbers: Collection[int], machines: Collection[str] = _MACHINES) -> None:
+        for number in numbers:
+            taken = {pod.address.host for pod in self._pods.values()}
+            address = Address(next(host for host in self._hosts if host not in taken), self._port)
+            machine = min(machines, key=lambda each: len(self._numbers_on(each)))
+            self._pods[number] = Pod(number, address, machine, f"zone-{machine}", time.time())
+        setup = self.setup
+        # In place of a name that has the addresses of all nodes.
+        words = ["--cluster-join", *(pod.address.host for pod in self._pods.values())]
+        words += ["--cluster-secret", _SECRET, "--save", ""]
+        words += ["--cluster-shards", str(setup.shards), "--cluster-replicas", str(setup.replicas)]
+        words += ["--appendonly", "yes" if setup.has_volumes else "no"]
+        words += ["--cluster-durable", "yes" if setup.is_durable else "no"]
+        for pod in map(self._pods.__getitem__, numbers):
+            own = ["--availability-zone", pod.zone, "--cluster-machine", pod.machine]
+            name = f"{self._name}-{pod.number}"
+            self._processes[pod.number] = self._fork(name, pod.address, words + own)
+
+    def _fork(self, name: str, address: Address, words: list[str]) -> Fork:
+        words = [*words, "--bind", address.host, "--bind-source-addr", address.host]
+        words += ["--port", str(self._port), "--http-port", str(self._http_port)]
+        words += ["--requirepass", self.password, "--masterauth", self.password]
+        words += ["--cluster-announce-human-nodename", name]
+        words += ["--cluster-node-timeout", str(self.node_timeout_ms)]
+        (self._folder / name).mkdir(exist_ok=True)
+        with (self._folder / f"{name}.log").open("ab") as log:
+            return fork_server(words, self._folder / name, log)
+
+    def _stop(self, numbers: Collection[int], how: int, *, with_volumes: bool = False) -> None:
+        processes = [self._processes.pop(number) for number in numbers]
+        for number, process in zip(numbers, processes, strict=True):
+            del self._pods[number]
+            process.send_signal(how)
+        for number, process in zip(numbers, processes, strict=True):
+            process.wait(PATIENCE_S)
+            if with_volumes or not self.setup.has_volumes:
+                shutil.rmtree(self._folder / f"{self._name}-{number}")

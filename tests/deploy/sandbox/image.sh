@@ -1,0 +1,79 @@
+#!/bin/bash
+# image.sh FOLDER PYTHON [quick]: builds tools/deploy/Dockerfile without a registry, into FOLDER/*.tar.
+#
+# The two base images are stand-ins with the same names: Debian 12 with its Python 3.11. `quick` puts
+# the files of the working tree, and its compiled core, on top of the last image instead.
+set -euo pipefail
+images=$1 python=$2 way=${3:-}
+project=$(realpath "$(dirname "$0")/../../..")
+recipe=$project/tools/deploy/Dockerfile
+mkdir -p "$images"
+export BUILDAH_ISOLATION=chroot TMPDIR=$images
+
+build() { buildah --root "$images/store" --runroot "$images/run" --storage-driver overlay "$@"; }
+exists() { build inspect --type image "$1" >/dev/null 2>&1; }
+
+stand_in() { # TAG PACKAGES
+    exists "docker.io/library/python:$1" && return
+    echo "making a stand-in for the image python:$1"
+    local files=$images/python-$1.files box
+    [ -s "$files" ] || mmdebstrap --quiet --variant=essential --format=tar \
+        --include="passwd,python3-venv,python-is-python3$2" \
+        --dpkgopt='path-exclude=/usr/share/doc/*' --dpkgopt='path-exclude=/usr/share/locale/*' \
+        bookworm "$files"
+    box=$(build from scratch)
+    build add --quiet "$box" "$files" /
+    build config --env PATH=/usr/local/bin:/usr/sbin:/usr/bin "$box"
+    [ -z "$2" ] || build config --env PIP_NO_INDEX=1 --env PIP_FIND_LINKS=/wheels "$box"
+    build commit --quiet --rm "$box" "docker.io/library/python:$1" >/dev/null
+    rm "$files"
+}
+
+# The build has no network, so all that the project needs is downloaded first.
+download() {
+    "$python" - "$project/pyproject.toml" >"$images/needs.txt" <<'END'
+import sys, tomllib
+with open(sys.argv[1], "rb") as file:
+    found = tomllib.load(file)
+extras = found["project"]["optional-dependencies"]
+names = extras["all"][0].removeprefix("clustrio[").removesuffix("]").split(",")
+needs = [*found["build-system"]["requires"], *found["project"]["dependencies"]]
+# pip judges markers by its own Python; that of Debian is old enough for redis-py to need this.
+needs.append("async-timeout")
+print(*needs, *(need for name in names for need in extras[name]), sep="\n")
+END
+    "$python" -m pip --quiet --quiet --disable-pip-version-check download --python-version 3.11 \
+        --only-binary :all: --dest "$images/wheels" --requirement "$images/needs.txt"
+}
+
+overlay() {
+    local box package
+    box=$(build from --pull-never localhost/built)
+    package=$(echo "$(build mount "$box")"/opt/clustrio/lib/*/site-packages/clustrio)
+    tar -C "$project" -c --exclude __pycache__ --exclude tools/dev gossip node slots tools |
+        tar -C "$package" -x
+    cp "$project/tools/deploy/clustrio-node" "$package/../../../../bin"
+    build run --user 0 "$box" python -m compileall -q "/opt/clustrio/${package#*/opt/clustrio/}"
+    build commit --quiet --rm "$box" localhost/clustrio:test >/dev/null
+}
+
+stand_in 3.13-slim ""
+if [ "$way" != quick ] || ! exists localhost/built; then
+    stand_in 3.13 ,python3-pip,python3-dev,gcc,libc6-dev
+    download
+    build build --pull-never --volume "$images/wheels:/wheels:ro" --file "$recipe" \
+        --ignorefile "$recipe.dockerignore" --tag localhost/built "$project"
+fi
+if [ "$way" = quick ]; then overlay; else build tag localhost/built localhost/clustrio:test; fi
+
+# Each pod also has a container that only holds its namespaces.
+if ! exists localhost/pause:test; then
+    box=$(build from --pull-never docker.io/library/python:3.13-slim)
+    build config --entrypoint '["sleep", "infinity"]' "$box"
+    build commit --quiet --rm "$box" localhost/pause:test >/dev/null
+fi
+for name in clustrio pause; do
+    rm -f "$images/$name.tar"
+    build push --quiet "localhost/$name:test" "docker-archive:$images/$name.tar:localhost/$name:test"
+done
+build rmi --prune >/dev/null

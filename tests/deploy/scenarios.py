@@ -1,0 +1,311 @@
+"""What operators do to a cluster, and what happens to it. Each gets a cluster that has its keys."""
+
+import threading
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from typing import Final, TypeAlias
+
+from clustrio.node.client.nodes import own_line
+from clustrio.slots.hashing import key_slot
+from clustrio.tools.admin.failures import AdminError
+from clustrio.tools.dev.bench.backup import FIRST, SECOND
+
+from ..support.waiting import wait_for
+from .deployment import Pod, Setup
+from .kubernetes import Release
+from .trial import Trial, running
+
+Scenario: TypeAlias = Callable[[Trial], None]
+_SHAPES: Final = ((4, 1), (3, 2), (3, 1))
+_FLOOD_BYTES: Final = 1_000_000_000
+_FLOOD_VALUE: Final = "x" * 10_000
+
+
+def install(trial: Trial, setup: Setup) -> None:
+    trial.deployment.install(setup)
+    trial.time("ready after the last start", time.time() - trial.last_start, 10)
+    trial.time("in shape after the last start", trial.settle() - trial.last_start, 10)
+    zones = {shard.pods[0].zone for shard in trial.shards()}
+    trial.count("zones without a primary", 3 - len(zones))
+
+
+def upgrade(trial: Trial) -> None:
+    with trial.writing():
+        trial.deployment.upgrade()
+
+
+def drain(trial: Trial) -> None:
+    with trial.writing():
+        for machine in sorted({pod.machine for pod in trial.deployment.pods().values()}):
+            trial.deployment.drain(machine)
+
+
+def delete_all(trial: Trial) -> None:
+    deployment = trial.deployment
+    if deployment.setup.has_volumes:
+        with trial.writing(is_planned=False) as client:
+            deployment.delete(list(deployment.pods()))
+        trial.time(
+            "serves after the last start", client.failed_at - trial.last_start, trial.timeout_s + 5
+        )
+    else:
+        deployment.delete(list(deployment.pods()))
+        trial.time("in shape after the last start", trial.settle() - trial.last_start, 10)
+        trial.fill()
+
+
+def _lose(trial: Trial, pods: Sequence[Pod]) -> None:
+    """They end without handing over, and return without their volumes."""
+    for pod in pods:
+        trial.call(pod.address, "CONFIG", "SET", "shutdown-on-sigterm", "now nosave")
+    trial.deployment.delete([pod.number for pod in pods], with_volumes=True)
+
+
+def _lose_primaries(trial: Trial, shard_count: int) -> None:
+    shards = trial.shards()[:shard_count]
+    with trial.writing(is_planned=False, may_lose=True):
+        began = time.time()
+        _lose(trial, [shard.pods[0] for shard in shards])
+        wait_for(trial.deployment.are_ready)
+        trial.time("all copies again", time.time() - began, 20)
+
+
+def lose_volume(trial: Trial) -> None:
+    _lose_primaries(trial, 1)
+
+
+def lose_two_volumes(trial: Trial) -> None:
+    """Of two primaries in three, so that no election is possible unless the shards are durable."""
+    _lose_primaries(trial, 2)
+
+
+def lose_shard(trial: Trial) -> None:
+    lost, *others = trial.shards()
+    kept = [key for key in trial.keys if key_slot(key.encode()) not in lost.line.slots]
+    _lose(trial, lost.pods)
+    if trial.deployment.setup.is_durable:
+        _await_person(trial, lost.line.node_id, others[0].pods[0])
+    trial.settle()
+    trial.count("keys lost in other shards", trial.missing(kept))
+    assert trial.missing(trial.keys) == len(trial.keys) - len(kept)
+    trial.fill()
+
+
+def _await_person(trial: Trial, lost_id: str, survivor: Pod) -> None:
+    def is_blocked() -> bool:
+        reasons = [
+            plan.reason if plan and plan.state == "blocked" else "" for plan in trial.plans()
+        ]
+        return len(reasons) == trial.deployment.setup.size and all("person" in r for r in reasons)
+
+    wait_for(is_blocked)
+    assert trial.lines(survivor.address)[lost_id].slots
+    assert "person" in trial.deployment.admin("check").must(1).out
+    trial.deployment.admin("fix", "--fix-with-unreachable-primaries", "--yes").must()
+    trial.deployment.admin("shape", f"--shards={trial.deployment.setup.shards}").must()
+
+
+@contextmanager
+def _watching_removals(trial: Trial) -> Iterator[None]:
+    """Counts the pods that still had keys when they were last seen."""
+    sizes: dict[Pod, int] = {}
+
+    def watch(is_over: threading.Event) -> None:
+        while not is_over.wait(0.05):
+            for pod in trial.deployment.pods().values():
+                with suppress(AdminError), trial.connect(pod.address, 1) as connection:
+                    sizes[pod] = connection.number("DBSIZE") if pod.number >= first else 0
+
+    first = trial.deployment.setup.size
+    with running(watch):
+        yield
+    removed = [pod for pod in sizes if pod not in trial.deployment.pods().values()]
+    early = sum(sizes[pod] > 0 for pod in removed)
+    trial.count("pods removed before they were empty", early, detail=f"of {len(removed)}")
+
+
+def shapes(trial: Trial) -> None:
+    with trial.writing(), _watching_removals(trial):
+        for shards, replicas in _SHAPES:
+            began = time.time()
+            assert (failure := trial.deployment.reshape(shards, replicas)) == "", failure
+            trial.time(f"to {shards}x{replicas}", trial.settle() - began)
+
+
+def _await_work(trial: Trial, words: str) -> None:
+    """Wait until the nodes take a certain step, or have missed it."""
+
+    def has_begun() -> bool:
+        plans = [plan for plan in trial.plans() if plan is not None]
+        is_over = trial.deployment.are_ready() and all(plan.state == "done" for plan in plans)
+        return is_over or any(words in plan.reason for plan in plans)
+
+    wait_for(has_begun)
+
+
+def hasty_shapes(trial: Trial) -> None:
+    """Each change is made during the one before."""
+    with trial.writing(), _watching_removals(trial):
+        for shards, replicas in _SHAPES:
+            assert (failure := trial.deployment.reshape(shards, replicas)) == "", failure
+            _await_work(trial, " moves ")
+
+
+def no_room(trial: Trial) -> None:
+    before = {}
+    for address in trial.addresses():
+        with trial.connect(address) as node:
+            before[address] = node.items("CONFIG", "GET", "maxmemory", "maxmemory-policy")
+            limit = int(node.info("memory")["used_memory"]) * 5 // 4
+            node.call("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", limit)
+    failure = trial.deployment.reshape(1, trial.deployment.setup.replicas + 1)
+    assert "no room" in failure, failure
+    assert set(trial.addresses()) == set(before)
+    for address, words in before.items():
+        trial.call(address, "CONFIG", "SET", *(word for word in words if isinstance(word, bytes)))
+    trial.deployment.roll_back()
+    trial.settle()
+    trial.count("keys lost", trial.missing(trial.keys))
+
+
+def crash(trial: Trial) -> None:
+    machine = trial.shards()[0].pods[0].machine
+    with (
+        trial.writing(is_planned=False, may_lose=True) as client,
+        trial.deployment.crashed(machine),
+    ):
+        began = time.time()
+        wait_for(lambda: client.failed_at > began)
+        # The writer goes through all shards many times in a second.
+        wait_for(lambda: time.time() > client.failed_at + max(1, trial.timeout_s / 2))
+        trial.time("writes again", client.failed_at - began, trial.timeout_s + 1)
+
+
+def backup(trial: Trial) -> None:
+    """While slots move, and a client raises two counters on two shards in turn."""
+    deployment, longest_s = trial.deployment, 0.0
+
+    def raise_counters(is_over: threading.Event) -> None:
+        nonlocal longest_s
+        with trial.client(timeout_s=60) as client:
+            while not is_over.wait(0.001):
+                for key in (FIRST, SECOND):
+                    began = time.monotonic()
+                    client.call(key, ["INCR", key])
+                    longest_s = max(longest_s, time.monotonic() - began)
+
+    assert deployment.reshape(4, 1) == ""
+    with running(raise_counters):
+        _await_work(trial, " moves ")
+        deployment.back_up()
+    trial.time("longest pause", longest_s, 0.2)
+    assert deployment.reshape(3, 1) == ""
+    other = Trial(deployment.another(), 0, print)
+    try:
+        other.deployment.install(Setup(2, 0))
+        other.settle()
+        other.deployment.restore()
+        trial.count("keys not restored", other.missing([*trial.keys, FIRST, SECOND]))
+        first, second = (
+            other.for_keys([key], lambda key: ["INCR", key])[0] for key in (FIRST, SECOND)
+        )
+        assert isinstance(first, int)
+        assert isinstance(second, int)
+        trial.count(
+            "counters of two moments", first - second not in (0, 1), detail=f"{first}, {second}"
+        )
+    finally:
+        other.deployment.uninstall()
+
+
+def _let_pass(seconds: float) -> None:
+    """To show that something does not happen."""
+    ends = time.monotonic() + seconds
+    wait_for(lambda: time.monotonic() > ends)
+
+
+def strangers(trial: Trial) -> None:
+    """A node with another secret, then one of another cluster, gets the address of a primary."""
+    for has_secret in (False, True):
+        primary, replica = trial.shards()[0].pods
+        # Otherwise, the replica would be elected before the stranger is there.
+        trial.call(replica.address, "CONFIG", "SET", "cluster-replica-no-failover", "yes")
+        trial.call(primary.address, "CONFIG", "SET", "shutdown-on-sigterm", "default")
+        with trial.deployment.displaced(primary.number, has_secret=has_secret) as address:
+
+            def has_slots() -> bool:
+                with suppress(AdminError):
+                    return bool(own_line(trial.lines(address)).slots)
+                return False
+
+            wait_for(has_slots)
+            _let_pass(2 * trial.timeout_s)
+            (stranger_id, *met) = trial.lines(address)
+            met += [str(each) for each in trial.addresses() if stranger_id in trial.lines(each)]
+            trial.count("nodes that met the stranger", len(met))
+            trial.call(replica.address, "CONFIG", "SET", "cluster-replica-no-failover", "no")
+        trial.settle()
+        trial.count("keys lost", trial.missing(trial.keys))
+
+
+def flood(trial: Trial) -> None:
+    """Far more than fits is written, while a replica copies a full primary."""
+    written_bytes, refused = 0, set[str]()
+
+    def write(is_over: threading.Event) -> None:
+        nonlocal written_bytes
+        for batch in range(10 * _FLOOD_BYTES // (500 * len(_FLOOD_VALUE))):
+            keys = [f"flood:{batch}:{number}" for number in range(500)]
+            with suppress(AdminError):
+                replies = trial.for_keys(keys, lambda key: ["SET", key, _FLOOD_VALUE])
+                refused.update(str(each).split()[0] for each in replies if each != b"OK")
+                written_bytes += len(keys) * len(_FLOOD_VALUE)
+            if is_over.wait(0.1):
+                return
+
+    replica = trial.shards()[0].pods[1]
+    with running(write):
+        wait_for(lambda: written_bytes > 0.7 * _FLOOD_BYTES)
+        began = time.time()
+        _lose(trial, [replica])
+        trial.time("all copies again", trial.settle() - began)
+        wait_for(lambda: written_bytes > _FLOOD_BYTES)
+    trial.count("MB sent", written_bytes // 1_000_000, None, ", ".join(sorted(refused)))
+    assert ("OOM" in refused) == trial.deployment.setup.is_durable
+    if trial.deployment.setup.is_durable:
+        trial.count("keys lost", trial.missing(trial.keys))
+
+
+def wrong_upgrade(trial: Trial) -> None:
+    """A misspelled directive stops the first pod that gets it, and a rollback repairs that."""
+    release = trial.deployment
+    assert isinstance(release, Release)
+    with trial.writing():
+        assert "cannot change" in release.change("--set=persistence.size=1Gi").must(1).err
+        assert "no Secret" in release.change("--set=existingSecret=absent").must(1).err
+        release.change("--set=config.maxmemory-polcy=noeviction").must()
+        wait_for(release.crash_count)
+        release.roll_back()
+    release.forget_crashes()
+
+
+#: The scenarios of a setup share a cluster, in this order.
+SUITES: Final[Mapping[str, tuple[Setup, Sequence[Scenario]]]] = {
+    "volumes": (
+        Setup(),
+        (
+            *(upgrade, drain, delete_all, lose_volume, lose_two_volumes, lose_shard),
+            *(shapes, hasty_shapes, no_room, backup, strangers, wrong_upgrade, crash, flood),
+        ),
+    ),
+    "no-volumes": (Setup(has_volumes=False), (upgrade, drain, delete_all, flood)),
+    "durable": (
+        Setup(is_durable=True),
+        (upgrade, drain, delete_all, lose_volume, shapes, hasty_shapes, backup, crash, flood),
+    ),
+    # With two copies, the witness of one shard may be the primary of the other.
+    "durable-3x2": (Setup(replicas=2, is_durable=True), (lose_two_volumes, lose_shard)),
+}
+#: These need machines that serve nobody else, or the object store beside them.
+NEED_SANDBOX: Final = (drain, backup, strangers, crash)

@@ -1,0 +1,113 @@
+"""The chart and the Compose files, as far as they can be checked without containers."""
+
+import os
+import subprocess
+from pathlib import Path
+from typing import Any, Final
+
+import pytest
+import yaml
+
+from clustrio.node.version import __version__
+
+from ..admin.shell import Result
+from ..support.engines import FETCH, HELM
+from .kubernetes import CHART
+
+pytestmark = pytest.mark.slow
+needs_helm = pytest.mark.skipif(not HELM.is_here, reason=f"helm is missing: {FETCH}")
+
+EVERYTHING: Final = (
+    "durable=true,existingSecret=ours,serviceMonitor.enabled=true,persistence.storageClass=fast",
+    "backup.schedule=@daily,backup.destination=s3://b/p,backup.existingSecret=store",
+    "image.pullSecrets={registry},podLabels.team=a,podAnnotations.round=1,priorityClassName=high",
+)
+
+
+def run(*command: str | Path, **variables: str) -> Result:
+    environment = {**os.environ, "KUBECONFIG": os.devnull, **variables}
+    done = subprocess.run(command, capture_output=True, text=True, env=environment, check=False)
+    return Result(done.returncode, done.stdout, done.stderr)
+
+
+def helm(*words: str, values: tuple[str, ...]) -> Result:
+    settings = [f"--set={each}" for each in ("image.repository=clustrio", *values)]
+    return run(HELM.folder / "helm", *words, CHART, *settings)
+
+
+def rendered(*values: str) -> dict[str, Any]:
+    found = yaml.safe_load_all(helm("template", "cache", values=values).must().out)
+    return {f"{each['kind']}/{each['metadata']['name']}": each for each in found if each}
+
+
+@needs_helm
+@pytest.mark.parametrize("values", [(), ("persistence.enabled=false",), EVERYTHING])
+def test_all_pods_are_confined_and_only_nodes_are_selected(values: tuple[str, ...]) -> None:
+    helm("lint", "--strict", values=values).must()
+    found = rendered(*values)
+    selector = found["Service/cache"]["spec"]["selector"]
+    specs = {name: each["spec"] for name, each in found.items() if "Job/" in name or "Set/" in name}
+    assert len(specs) == (4 if values == EVERYTHING else 2)
+    for name, spec in specs.items():
+        pod = spec.get("jobTemplate", {"spec": spec})["spec"]["template"]
+        assert (selector.items() <= pod["metadata"]["labels"].items()) == ("Set/" in name)
+        assert pod["spec"]["securityContext"]["runAsNonRoot"]
+        (container,) = pod["spec"]["containers"]
+        assert container["image"] == f"clustrio:{__version__}"
+        assert container["securityContext"]["readOnlyRootFilesystem"]
+        assert container["resources"]["limits"]["memory"]
+    assert ("Secret/cache" in found) == (values != EVERYTHING)
+
+
+@needs_helm
+def test_directives_restart_the_pods_but_the_shape_does_not() -> None:
+    usual, larger = rendered(), rendered("shards=4,replicas=2")
+    changed = rendered("config.maxmemory=100000000,config.cluster-forward=true")
+    first, second, third = (each["StatefulSet/cache"]["spec"] for each in (usual, larger, changed))
+    assert (first["replicas"], second["replicas"]) == (6, 12)
+    assert first["template"] == second["template"] != third["template"]
+    lines = changed["ConfigMap/cache"]["data"]["node.conf"].splitlines()
+    assert {"maxmemory 100000000", "cluster-forward yes", 'save ""'} <= set(lines)
+
+
+@needs_helm
+@pytest.mark.parametrize(
+    ("value", "words"),
+    [
+        ("image.repository=", "image.repository is missing"),
+        ("shards=0", "'/shards': minimum"),
+        ("shard=4", "'shard' not allowed"),
+        ("resources.limits.memory=512m", "must be 128Mi or more"),
+        ("resources.limits.memory=64Mi", "must be 128Mi or more"),
+        ("resources=null", "must be 128Mi or more"),
+        ("durable=true,persistence.enabled=false", "durable needs persistence"),
+        ("durable=true,shards=1", "2 for a single shard"),
+        ("backup.schedule=@daily", "backup.destination must be"),
+        ("config.requirepass=x", "use the value existingSecret"),
+        ("config.port=7000", "cannot be changed"),
+    ],
+)
+def test_wrong_values_are_refused(value: str, words: str) -> None:
+    assert words in helm("template", "cache", values=(value,)).must(1).err
+
+
+@needs_helm
+@pytest.mark.parametrize("name", ["compose.yaml", "compose.local.yaml"])
+def test_compose_accepts_its_files(name: str) -> None:
+    command = (HELM.folder / "docker-compose", "--file", CHART.parent / name, "config")
+    run(*command, REDISCLI_AUTH="a", CLUSTER_SECRET="b").must()
+
+
+def test_a_node_in_a_container_gets_any_password_from_the_environment(tmp_path: Path) -> None:
+    server = tmp_path / "clustrio-server"
+    server.write_text('#!/bin/sh\necho "$@"\ncat\n')
+    server.chmod(0o755)
+    variables = {"PATH": f"{tmp_path}:{os.defpath}", "CLUSTER_SECRET": "new old"}
+    script = CHART.parent / "clustrio-node"
+    assert run(script, "node.conf", REDISCLI_AUTH='a "\n$', **variables).out.splitlines() == [
+        "node.conf -",
+        r'requirepass "\x61\x20\x22\x0a\x24"',
+        r'masterauth "\x61\x20\x22\x0a\x24"',
+        "cluster-secret new old",
+    ]
+    assert "set it to the password" in run(script, REDISCLI_AUTH="", **variables).err

@@ -1,0 +1,224 @@
+"""What all scenarios share: the keys, a client that writes, the view of the nodes, the figures."""
+
+import threading
+import time
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing, contextmanager
+from itertools import count
+from typing import Final
+
+from attrs import frozen
+
+from clustrio.node.client.nodes import Line, own_line, parse_nodes
+from clustrio.node.client.topology import Topology
+from clustrio.slots.address import Address
+from clustrio.slots.hashing import key_slot
+from clustrio.tools.admin.connection import Access, Connection
+from clustrio.tools.admin.diagnosis import NodePlan, maybe_plan
+from clustrio.tools.admin.failures import AdminError
+from clustrio.tools.common.wire import Argument, Reply
+from clustrio.tools.dev.bench.restarts import Client
+
+from ..support.waiting import wait_for
+from .deployment import Deployment, Pod
+
+#: After this time, the writer asks other nodes whether its primary has been replaced.
+_WRITER_TIMEOUT_S: Final = 0.25
+_WRITER_PAUSE_S: Final = 0.005
+_WRITERS: Final = count()
+
+
+@frozen
+class Figure:
+    """A result, and the most that it may be. Limits of counts are binding, those of times goals."""
+
+    name: str
+    value: float
+    limit: float | None = None
+    is_time: bool = False
+    detail: str = ""
+
+    @property
+    def is_missed(self) -> bool:
+        return self.limit is not None and self.value > self.limit
+
+
+@frozen
+class Shard:
+    """The pods that serve some slots, the primary first."""
+
+    line: Line
+    pods: Sequence[Pod]
+
+
+class Trial:
+    """A cluster under test."""
+
+    def __init__(
+        self, deployment: Deployment, key_count: int, report: Callable[[Figure], object]
+    ) -> None:
+        self.deployment = deployment
+        self.keys = [f"key:{number}" for number in range(key_count)]
+        self._report = report
+
+    def count(self, name: str, value: int, limit: int | None = 0, detail: str = "") -> None:
+        self._report(Figure(name, value, limit, detail=detail))
+
+    def time(self, name: str, seconds: float, limit: float | None = None) -> None:
+        self._report(Figure(name, seconds, limit, is_time=True))
+
+    @property
+    def timeout_s(self) -> float:
+        return self.deployment.node_timeout_ms / 1000
+
+    @property
+    def last_start(self) -> float:
+        return max(pod.started_at for pod in self.deployment.pods().values())
+
+    # ---- nodes ----
+
+    def connect(self, address: Address, timeout_s: float = 60) -> Connection:
+        return Connection(address, Access(password=self.deployment.password, timeout_s=timeout_s))
+
+    def call(self, address: Address, *words: Argument) -> Reply:
+        with self.connect(address) as connection:
+            return connection.call(*words)
+
+    def addresses(self) -> list[Address]:
+        return [pod.address for pod in self.deployment.pods().values()]
+
+    def lines(self, address: Address) -> dict[str, Line]:
+        with self.connect(address) as connection:
+            return parse_nodes(connection.text("CLUSTER", "NODES"))
+
+    def plans(self) -> list[NodePlan | None]:
+        """None for a node that does not answer."""
+        found = []
+        for address in self.addresses():
+            try:
+                with self.connect(address, 5) as connection:
+                    found.append(maybe_plan(connection))
+            except AdminError:
+                found.append(None)
+        return found
+
+    def shards(self) -> list[Shard]:
+        lines = {pod: own_line(self.lines(pod.address)) for pod in self.deployment.pods().values()}
+        return [
+            Shard(own, [pod, *(each for each in lines if lines[each].primary_id == own.node_id)])
+            for pod, own in lines.items()
+            if own.slots
+        ]
+
+    def settle(self) -> float:
+        """Wait until the cluster has its shape, and nothing else; returns the time on the clock."""
+        setup = self.deployment.setup
+
+        def is_settled() -> bool:
+            if not self.deployment.are_ready():
+                return False
+            states = {plan and (plan.state, plan.shards, plan.replicas) for plan in self.plans()}
+            return states == {("done", setup.shards, setup.replicas)} and all(
+                len(self.lines(address)) == setup.size for address in self.addresses()
+            )
+
+        try:
+            wait_for(is_settled)
+        except AssertionError as failure:
+            reasons = {plan and f"{plan.state}: {plan.reason}" for plan in self.plans()}
+            raise AssertionError(f"{failure}; the plans are {reasons}") from None
+        return time.time()
+
+    def check(self) -> None:
+        """How every case ends."""
+        self.settle()
+        setup, shards = self.deployment.setup, self.shards()
+        assert [len(shard.pods) for shard in shards] == [setup.replicas + 1] * setup.shards
+        crowded = [shard for shard in shards if len({pod.zone for pod in shard.pods}) == 1]
+        self.count("shards in a single zone", len(crowded))
+        self.count("pods killed", self.deployment.crash_count())
+        # The nodes may take a moment to agree on what each of them knows of itself.
+        ends = time.monotonic() + 10 * self.timeout_s
+        while (result := self.deployment.admin("check", "--json")).code and time.monotonic() < ends:
+            self.settle()
+        problems = result.document["problems"]
+        self.count("problems found by check", len(problems), detail=str(problems or ""))
+
+    # ---- keys ----
+
+    def for_keys(self, keys: Sequence[str], words: Callable[[str], list[str]]) -> list[Reply]:
+        """Send a command for each key to its primary; the replies are in no particular order."""
+        seed = self.addresses()[0]
+        topology, by_owner = Topology([seed]), defaultdict(list)
+        topology.learn(self.call(seed, "CLUSTER", "SLOTS"), seed.host)
+        for key in keys:
+            by_owner[topology.owner(key_slot(key.encode()))].append(words(key))
+        replies = []
+        for address, commands in by_owner.items():
+            with self.connect(address) as connection:
+                replies += connection.replies(commands)
+        return replies
+
+    def fill(self) -> None:
+        def is_written() -> bool:
+            return set(self.for_keys(self.keys, lambda key: ["SET", key, key * 10])) == {b"OK"}
+
+        wait_for(is_written)
+        for shard in self.shards():
+            with self.connect(shard.pods[0].address) as primary:
+                # WAIT concerns the writes of its own connection.
+                primary.call("PUBLISH", "all", "written")
+                copies = len(shard.pods) - 1
+                assert primary.call("WAIT", copies, 50_000) == copies
+
+    def missing(self, keys: Sequence[str]) -> int:
+        """How many of these keys are absent, once the cluster answers for all of them."""
+        replies: list[Reply] = []
+
+        def is_answered() -> bool:
+            replies[:] = self.for_keys(keys, lambda key: ["EXISTS", key])
+            return all(isinstance(reply, int) for reply in replies)
+
+        wait_for(is_answered)
+        return replies.count(0)
+
+    def client(self, timeout_s: float = _WRITER_TIMEOUT_S) -> closing[Client]:
+        def seeds() -> list[Address]:
+            return [pod.address for pod in self.deployment.pods().values() if pod.is_ready]
+
+        access = Access(password=self.deployment.password, timeout_s=timeout_s)
+        return closing(Client(seeds, access))
+
+    @contextmanager
+    def writing(self, *, is_planned: bool = True, may_lose: bool = False) -> Iterator[Client]:
+        """A client writes until the cluster has settled. Then all keys are looked up.
+
+        It should hardly notice what `is_planned`. A crash `may_lose` its last writes.
+        """
+        with self.client() as client:
+            with running(lambda is_over: client.work(next(_WRITERS), is_over, _WRITER_PAUSE_S)):
+                wait_for(lambda: client.acknowledged)
+                yield client
+                self.settle()
+            self.count("keys lost", self.missing(self.keys))
+            limit = None if may_lose and not self.deployment.setup.is_durable else 0
+            written = f"of {len(client.acknowledged)}"
+            self.count("writes lost", self.missing(client.acknowledged), limit, written)
+            errors, detail = client.errors.total(), str(dict(client.errors) or "")
+            self.count("error replies", errors, 0 if is_planned else None, detail)
+            self.time("longest pause", client.longest_s, 0.5 if is_planned else None)
+
+
+@contextmanager
+def running(work: Callable[[threading.Event], object]) -> Iterator[None]:
+    """Run a function in a thread; it is to return when the event is set."""
+    is_over = threading.Event()
+    with ThreadPoolExecutor(1) as pool:
+        job = pool.submit(work, is_over)
+        try:
+            yield
+        finally:
+            is_over.set()
+        job.result()

@@ -1,0 +1,78 @@
+{{- define "clustrio.size" -}}
+{{ mul .Values.shards (add1 .Values.replicas) }}
+{{- end }}
+
+{{- define "clustrio.secret" -}}
+{{ .Values.existingSecret | default .Release.Name }}
+{{- end }}
+
+{{- define "clustrio.labels" -}}
+app.kubernetes.io/name: clustrio
+app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/managed-by: {{ .Release.Service }}
+{{- end }}
+
+{{- /* The pods of jobs must match neither the Services nor the disruption budget. */ -}}
+{{- define "clustrio.nodes" -}}
+app.kubernetes.io/name: clustrio
+app.kubernetes.io/instance: {{ .Release.Name }}
+app.kubernetes.io/component: node
+{{- end }}
+
+{{- /* What all pods have in common. */ -}}
+{{- define "clustrio.pod" -}}
+automountServiceAccountToken: false
+enableServiceLinks: false
+securityContext: {{ toJson .Values.podSecurityContext }}
+nodeSelector: {{ toJson .Values.nodeSelector }}
+tolerations: {{ toJson .Values.tolerations }}
+{{- with .Values.priorityClassName }}
+priorityClassName: {{ quote . }}
+{{- end }}
+{{- with .Values.image.pullSecrets }}
+imagePullSecrets:
+  {{- range . }}
+  - name: {{ quote . }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* What all containers have in common; more variables may follow. */ -}}
+{{- define "clustrio.container" -}}
+image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+imagePullPolicy: {{ .Values.image.pullPolicy }}
+terminationMessagePolicy: FallbackToLogsOnError
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities: {drop: [ALL]}
+env:
+  - name: REDISCLI_AUTH
+    valueFrom: {secretKeyRef: {name: {{ include "clustrio.secret" . | quote }}, key: password}}
+{{- end }}
+
+{{- define "clustrio.directives" -}}
+{{- $directives := dict "appendonly" .Values.persistence.enabled "save" "" "cluster-durable" .Values.durable }}
+{{- $_ := set $directives "maxmemory-policy" (ternary "noeviction" "allkeys-adaptive" .Values.durable) }}
+{{- range $name, $value := .Values.config }}
+{{- $_ := set $directives $name $value }}
+{{- end -}}
+cluster-join {{ .Release.Name }}-nodes
+dir /data
+http-port 8080
+{{- range $name, $value := $directives }}
+{{- if kindIs "bool" $value }}
+{{ $name }} {{ ternary "yes" "no" $value }}
+{{- else if kindIs "string" $value }}
+{{ $name }} {{ $value | default `""` }}
+{{- else if not (kindIs "invalid" $value) }}
+{{ $name }} {{ toJson $value }}
+{{- end }}
+{{- end }}
+{{- end }}
+
+{{- /* What cannot change after the installation. */ -}}
+{{- define "clustrio.storage" -}}
+durable={{ .Values.durable }}
+{{- range $name, $value := .Values.persistence }}, persistence.{{ $name }}={{ $value }}{{ end }}
+{{- end }}

@@ -1,0 +1,106 @@
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- include "clustrio.labels" . | nindent 4 }}
+  annotations:
+    clustrio/storage: {{ include "clustrio.storage" . | quote }}
+spec:
+  serviceName: {{ .Release.Name }}-nodes
+  replicas: {{ include "clustrio.size" . }}
+  # Otherwise, the first pod would wait for a cluster that waits for the others.
+  podManagementPolicy: Parallel
+  # Surplus pods are emptied before they are removed.
+  persistentVolumeClaimRetentionPolicy: {whenScaled: Delete, whenDeleted: Retain}
+  selector:
+    matchLabels: {{- include "clustrio.nodes" . | nindent 6 }}
+  template:
+    metadata:
+      labels: {{ merge (include "clustrio.nodes" . | fromYaml) .Values.podLabels | toJson }}
+      annotations:
+        clustrio/directives: {{ include "clustrio.directives" . | sha256sum | quote }}
+        {{- range $name, $value := .Values.podAnnotations }}
+        {{ quote $name }}: {{ quote $value }}
+        {{- end }}
+    spec:
+      {{- include "clustrio.pod" . | nindent 6 }}
+      terminationGracePeriodSeconds: 60
+      topologySpreadConstraints:
+        - topologyKey: topology.kubernetes.io/zone
+          maxSkew: 1
+          whenUnsatisfiable: {{ .Values.zoneSpread }}
+          nodeTaintsPolicy: Honor
+          labelSelector:
+            matchLabels: {{- include "clustrio.nodes" . | nindent 14 }}
+      # As a second constraint, this would have no effect on machines without a zone.
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {{- include "clustrio.nodes" . | nindent 20 }}
+      containers:
+        - name: node
+          {{- include "clustrio.container" . | nindent 10 }}
+            - name: CLUSTER_SECRET
+              valueFrom: {secretKeyRef: {name: {{ include "clustrio.secret" . | quote }}, key: cluster-secret}}
+            # For `kubectl exec POD -- clustrio ...`.
+            - {name: REDIS_URL, value: "redis://127.0.0.1:6379"}
+            - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
+            - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            - {name: MACHINE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
+            # Kubernetes copies this label from the machine, from version 1.35 on.
+            - name: ZONE
+              valueFrom: {fieldRef: {fieldPath: "metadata.labels['topology.kubernetes.io/zone']"}}
+          command: [clustrio-node, /etc/clustrio/node.conf]
+          args: [--cluster-announce-human-nodename, $(POD_NAME), --cluster-announce-ip, $(POD_IP),
+                 --cluster-machine, $(MACHINE), --availability-zone, $(ZONE)]
+          ports:
+            - {name: redis, containerPort: 6379}
+            - {name: bus, containerPort: 16379}
+            - {name: http, containerPort: 8080}
+          # A pod is ready when it has a whole copy of its shard, which paces upgrades and drains.
+          readinessProbe:
+            httpGet: {path: /ready, port: http}
+            periodSeconds: 1
+            timeoutSeconds: 3
+          # A restart helps only a process that hangs.
+          livenessProbe:
+            httpGet: {path: /live, port: http}
+            periodSeconds: 10
+            timeoutSeconds: 5
+            failureThreshold: 12
+          resources: {{ toJson .Values.resources }}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: config, mountPath: /etc/clustrio}
+            - {name: scratch, mountPath: /tmp}
+      volumes:
+        - {name: config, configMap: {name: {{ .Release.Name }}}}
+        - {name: scratch, emptyDir: {}}
+  {{- if not .Values.persistence.enabled }}
+        - {name: data, emptyDir: {}}
+  {{- else }}
+  volumeClaimTemplates:
+    - apiVersion: v1
+      kind: PersistentVolumeClaim
+      metadata: {name: data}
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources: {requests: {storage: {{ .Values.persistence.size }}}}
+        {{- with .Values.persistence.storageClass }}
+        storageClassName: {{ quote . }}
+        {{- end }}
+  {{- end }}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: {{ .Release.Name }}
+  labels: {{- include "clustrio.labels" . | nindent 4 }}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {{- include "clustrio.nodes" . | nindent 6 }}
