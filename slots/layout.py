@@ -32,7 +32,16 @@ class Shard:
 
     def whole_count(self, without: Member) -> int:
         """How many copies would remain without a node, and without the spares."""
-        return sum(each.is_whole for each in self.active if each is not without)
+        return sum(self.counts_on(each) for each in self.active if each is not without)
+
+    def counts_on(self, node: Member) -> bool:
+        """Whether a node is a whole copy. Its primary is the first to know that it is no member."""
+        facts = self.primary.facts
+        is_member = not facts.is_durable or node.node_id in facts.membership.member_ids
+        return node.is_whole and is_member
+
+    def has_released(self, node: Member) -> bool:
+        return node.node_id in self.primary.facts.membership.released_ids
 
 
 def is_silent(node: Member) -> bool:

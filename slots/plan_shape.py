@@ -12,25 +12,30 @@ The rest waits until all nodes are up and whole, nothing moves, and no person is
 
 4. Spares and surplus shards are emptied, and surplus replicas begin new shards.
 5. Replicas change shards, so that copies are in different zones, or on different machines.
+   Durable shards get their witnesses in a third place.
 6. The slots are evened out.
 7. Primaries and replicas change roles, so that no zone has half of the votes.
+
+Before a member of a durable shard leaves it, its primary releases it (`steps.leave`).
 """
 
 from collections import Counter
-from collections.abc import Iterable, Iterator, Sequence
-from itertools import combinations, islice
-from typing import Final, NamedTuple, TypeAlias
+from collections.abc import Iterable, Sequence
+from itertools import islice
+from typing import Final, NamedTuple
 
 from .layout import Layout, Shard
 from .plan_drain import plan_drain
+from .plan_durable import appoint, election, mend
 from .plan_moves import Move, Primary
+from .plan_places import spread_primaries, swap, warnings
 from .plan_rebalance import plan_rebalance
 from .shape import Member, Plan, Presence, Shape, State, Step, Verb
 from .slotset import SlotSet
+from .steps import Options, do, leave, listed
 
 #: So that a change of mind takes effect soon. The slots of a node with few keys move all at once.
 SLOTS_PER_STEP: Final = 256
-_NAMES_SHOWN: Final = 3
 
 
 class View(NamedTuple):
@@ -42,10 +47,6 @@ class View(NamedTuple):
     #: Whether no node has been missing for two node timeouts.
     is_calm: bool = True
     slots_per_step: int = SLOTS_PER_STEP
-
-
-#: Steps and reasons to wait, the most urgent first.
-_Options: TypeAlias = Iterator[Plan]
 
 
 def next_step(view: View) -> Plan:
@@ -62,7 +63,7 @@ def next_step(view: View) -> Plan:
             chosen = chosen or Plan(State.BLOCKED, f"{option.reason}, but {refusal.reason}")
         chosen = chosen or option
     if chosen is None:
-        chosen = Plan(State.DONE, "the cluster has its shape", warnings=_warnings(layout))
+        chosen = Plan(State.DONE, "the cluster has its shape", warnings=warnings(layout))
     spare_ids = frozenset(node.node_id for node in layout.present if layout.is_idle_spare(node))
     needed = [node for node in layout.present if node.node_id not in spare_ids]
     # Idle spares do not count, because any number of them may be removed at once.
@@ -75,7 +76,7 @@ def next_step(view: View) -> Plan:
     )
 
 
-def _options(layout: Layout, view: View) -> _Options:
+def _options(layout: Layout, view: View) -> Options:
     if (doubt := _maybe_doubt(layout)) is not None:
         yield doubt
         return
@@ -86,6 +87,7 @@ def _options(layout: Layout, view: View) -> _Options:
         text = f"{len(view.unassigned)} slots have no known owner"
         yield Plan(State.BLOCKED, f"{text}; if that lasts, run 'clustrio cluster fix'")
         return
+    yield from mend(layout) if layout.is_durable else ()
     yield from _forget(layout)
     # A shard without members has the first claim to free nodes.
     pairs = zip(orphaned, successions, strict=True)
@@ -96,26 +98,26 @@ def _options(layout: Layout, view: View) -> _Options:
     if (unrest := maybe_unrest(layout, view)) is not None:
         yield unrest
         return
+    released = [node for s in layout.shards.values() for node in s.members if s.has_released(node)]
+    if not released:
+        yield from _reshape(layout, view)
+        return
+    # Their shards count on them no more, so nothing else happens until they leave or are members.
+    leaving = {(verb, node.node_id) for verb in (Verb.FOLLOW, Verb.DETACH) for node in released}
+    options = _reshape(layout, view)
+    yield from (each for each in options if each.step and each.step[:2] in leaving)
+    yield Plan(State.WAITING, f"released, but still in their shards: {listed(released)}")
+
+
+def _reshape(layout: Layout, view: View) -> Options:
     yield from _shrink(layout, view)
     if (lack := maybe_lack(layout)) is not None:
         yield lack
         return
-    yield from _swap(layout)
+    yield from swap(layout)
+    yield from appoint(layout)
     yield from _even_out(layout, view)
     yield from spread_primaries(layout)
-
-
-def _do(
-    verb: Verb, actor: Member, reason: str, *others: Member, parties: Iterable[Member] = ()
-) -> Plan:
-    ids, party_ids = (tuple(node.node_id for node in nodes) for nodes in (others, parties))
-    step = Step(verb, actor.node_id, ids, party_ids=party_ids)
-    return Plan(State.WORKING, f"{actor.label} {reason}", step)
-
-
-def _listed(nodes: Sequence[Member]) -> str:
-    text = ", ".join(node.label for node in nodes[:_NAMES_SHOWN])
-    return text + (f" and {len(nodes) - _NAMES_SHOWN} more" if len(nodes) > _NAMES_SHOWN else "")
 
 
 def _maybe_doubt(layout: Layout) -> Plan | None:
@@ -126,7 +128,7 @@ def _maybe_doubt(layout: Layout) -> Plan | None:
         if node.presence is Presence.UNKNOWN or (node.presence is Presence.AWAY and not node.name)
     ]
     if unknown:
-        text = f"no status from {_listed(unknown)}"
+        text = f"no status from {listed(unknown)}"
         return Plan(State.WAITING, f"{text}; they may lack cluster-join, or not know this node yet")
     counts = Counter(node.name for node in layout.present)
     twins = [node for node in layout.present if node.is_up and counts[node.name] > 1]
@@ -156,16 +158,12 @@ def _succession(layout: Layout, shard: Shard) -> Plan:
     """How a shard gets a new primary."""
     lost = shard.primary
     if elects_by_itself(layout):
-        return Plan(
-            State.BLOCKED,
-            f"{lost.label} is gone, and its durable shard has elected no successor; without a "
-            "majority, only a person may accept the loss of writes (CLUSTER FAILOVER TAKEOVER)",
-        )
+        return election(layout, shard)
     heirs = [node for node in shard.members if node.is_whole]
     if not heirs:
         # A replica that has restarted is not known to be whole, but it is the best there is.
         if absent := [node for node in shard.members if not node.is_up]:
-            return Plan(State.WAITING, f"{_listed(absent)} may have the data of {lost.label}")
+            return Plan(State.WAITING, f"{listed(absent)} may have the data of {lost.label}")
         heirs = [node for node in shard.members if node.facts.has_keys]
     if not heirs:
         return _give_up(layout, shard)
@@ -175,7 +173,7 @@ def _succession(layout: Layout, shard: Shard) -> Plan:
     if not has_proof(layout, lost):
         text = f"{lost.label} is silent, and {heir.label} has not been elected"
         return Plan(State.BLOCKED, f"{text}; start it again, or use CLUSTER FAILOVER TAKEOVER")
-    return _do(Verb.TAKE_OVER, heir, f"takes over from {lost.label}, which is gone", lost)
+    return do(Verb.TAKE_OVER, heir, f"takes over from {lost.label}, which is gone", lost)
 
 
 def may_return_with_data(layout: Layout, lost: Member) -> bool:
@@ -207,26 +205,27 @@ def _give_up(layout: Layout, shard: Shard) -> Plan:
             "or an empty one with its name",
         )
     if holders := possible_holders(layout):
-        text = f"{_listed(holders)} may have the data of {lost.label}"
+        text = f"{listed(holders)} may have the data of {lost.label}"
         if all(node.presence is Presence.OVERDUE for node in holders):
             return Plan(State.BLOCKED, f"{text}; start them, or use 'clustrio cluster forget'")
         return Plan(State.WAITING, text)
     idle = [node for node in layout.present if not layout.holds_slots(node)]
     if strays := [node for node in idle if node.facts.has_keys]:
-        return Plan(State.BLOCKED, f"{_listed(strays)} may have the data of {lost.label}")
+        return Plan(State.BLOCKED, f"{listed(strays)} may have the data of {lost.label}")
     able = shard.members or [node for node in idle if not node.is_primary or layout.is_alone(node)]
     if not able:
         return Plan(State.NEEDS_NODES, f"no node is free to take the slots of {lost.label}")
     reason = f"takes the slots of {lost.label} without their keys, of which no copy is left"
-    return _do(Verb.GIVE_UP, able[0], reason, lost)
+    return do(Verb.GIVE_UP, able[0], reason, lost)
 
 
-def _forget(layout: Layout) -> _Options:
-    followed = {node.primary_id for node in layout.present}
+def _forget(layout: Layout) -> Options:
+    needed = {node.primary_id for node in layout.present}
+    needed.update(*(node.facts.membership.member_ids for node in layout.present))
     gone = [
         node
         for node_id, node in layout.by_id.items()
-        if node_id in layout.gone_ids and not node.slots and node_id not in followed
+        if node_id in layout.gone_ids and not node.slots and node_id not in needed
     ]
     if _orphaned(layout):
         gone = [node for node in gone if not may_return_with_data(layout, node)]
@@ -234,16 +233,8 @@ def _forget(layout: Layout) -> _Options:
         silent = [node for node in layout.present if node.presence >= Presence.LONG_SILENT]
         gone += [node for node in silent if layout.is_idle_spare(node)]
     first = next((node for node in layout.present if node.is_up), None)
-    if not gone or first is None:
-        return
-    if not layout.is_durable:
-        yield _do(Verb.FORGET, first, f"forgets the former {_listed(gone)}", *gone)
-        return
-    for node in gone:
-        # Only its primary can remove a member, and a former primary names none.
-        owners = [shard.primary for shard in layout.shards.values() if shard.primary.is_up]
-        actor = next((each for each in owners if node.node_id in each.facts.member_ids), first)
-        yield _do(Verb.FORGET, actor, f"forgets the former {node.label}", node)
+    if gone and first is not None:
+        yield do(Verb.FORGET, first, f"forgets the former {listed(gone)}", *gone)
 
 
 def is_surplus(layout: Layout, shard: Shard, node: Member) -> bool:
@@ -258,25 +249,16 @@ def _is_free(layout: Layout, node: Member, *, is_urgent: bool) -> bool:
         return False
     if node.is_primary:
         return layout.is_alone(node) and not node.facts.has_keys
-    if layout.is_durable:
-        # Only a shard that has lost its primary before it got any slots lets its members go.
-        is_empty = not (shard.primary.slots or node.facts.has_keys)
-        return is_empty and shard.primary.node_id in layout.gone_ids
     if shard.primary.slots:
         # One that is still copying has only just come, in exchange for another.
-        return node.is_whole and shard in layout.kept and is_surplus(layout, shard, node)
+        has_arrived = node.is_whole or shard.has_released(node)
+        return has_arrived and shard in layout.kept and is_surplus(layout, shard, node)
     if node.facts.has_keys and _orphaned(layout):
         return False
     return is_urgent or shard not in layout.kept or len(shard.active) > layout.shape.copies
 
 
-def _left_primary(layout: Layout, node: Member) -> list[Member]:
-    """The primary that loses a copy of its data if a node leaves."""
-    shard = layout.shard_of(node)
-    return [shard.primary] if shard is not None and shard.primary.slots else []
-
-
-def _fill(layout: Layout) -> _Options:
+def _fill(layout: Layout) -> Options:
     needy = [shard for shard in layout.kept if len(shard.active) < layout.shape.copies]
     # Data comes first. New shards are completed one by one, so that slots can move to them.
     needy.sort(key=lambda s: (0, len(s.active)) if s.primary.slots else (1, -len(s.active)))
@@ -292,9 +274,10 @@ def _fill(layout: Layout) -> _Options:
             ]
         able = [node for node in free[is_urgent] if node.primary_id != primary.node_id]
         for node in _best_first(layout, shard, able):
-            parties = [primary, *_left_primary(layout, node)]
-            reason = f"becomes a replica of {primary.label}"
-            yield _do(Verb.FOLLOW, node, reason, primary, parties=parties)
+            option = leave(layout, node, f"becomes a replica of {primary.label}", primary)
+            yield option
+            if option.step is None:
+                return  # The best node is about to be free.
 
 
 def _best_first(layout: Layout, shard: Shard, nodes: list[Member]) -> list[Member]:
@@ -317,36 +300,46 @@ def at_work(nodes: list[Member]) -> list[Member]:
     return [node for node in nodes if node.facts.is_manual]
 
 
+def _is_awaited(layout: Layout, node: Member) -> bool:
+    """Whether a node has yet to be whole. A new durable shard gets its members before any slots."""
+    shard = layout.shard_of(node)
+    if shard is None or shard.counts_on(node) or shard.has_released(node):
+        return False
+    is_new = layout.is_durable and shard.primary.is_up and len(shard.members) > 1
+    return is_new or bool(shard.primary.slots)
+
+
 def maybe_unrest(layout: Layout, view: View) -> Plan | None:
     """Why the cluster is not to be changed now, except for repairs."""
     nodes = [node for node in layout.present if node.is_up or not layout.is_idle_spare(node)]
     if found := [node for node in nodes if not node.is_up]:
-        return Plan(State.WAITING, f"not up: {_listed(found)}")
+        return Plan(State.WAITING, f"not up: {listed(found)}")
     if found := [node for node in nodes if node.facts.has_open_slots]:
-        text = f"slots are open at {_listed(found)}"
+        text = f"slots are open at {listed(found)}"
         return Plan(State.BLOCKED, f"{text}; if that lasts, run 'clustrio cluster fix'")
     if found := [node for node in nodes if node.facts.is_busy or layout.shard_of(node) is None]:
-        return Plan(State.WAITING, f"slots or roles are changing at {_listed(found)}")
-    if found := [node for node in nodes if not node.is_whole and layout.holds_slots(node)]:
-        return Plan(State.WAITING, f"no whole copy yet at {_listed(found)}")
+        return Plan(State.WAITING, f"slots or roles are changing at {listed(found)}")
+    if found := [node for node in nodes if _is_awaited(layout, node)]:
+        return Plan(State.WAITING, f"no whole copy yet at {listed(found)}")
     if found := at_work(nodes):
-        text = f"a client has changed the cluster at {_listed(found)} in the last ten minutes"
+        text = f"a client has changed the cluster at {listed(found)} in the last ten minutes"
         return Plan(State.WAITING, f"{text}; set the shape to go on at once")
     if not view.is_calm and any(node.facts.has_keys for node in nodes):
         return Plan(State.WAITING, "a node was missing a moment ago")
     return None
 
 
-def _shrink(layout: Layout, view: View) -> _Options:
+def _shrink(layout: Layout, view: View) -> Options:
     for kept in layout.kept:
         for node in () if layout.is_active(kept.primary) else kept.active:
             reason = f"takes the lead from {kept.primary.label}, which is a spare"
-            yield _do(Verb.LEAD, node, reason, kept.primary, parties=[kept.primary])
-    if layout.is_durable:
-        return
+            yield do(Verb.LEAD, node, reason, kept.primary, parties=[kept.primary])
     surplus = _surplus_shards(layout)
     if surplus:
         yield _drain(layout, view, surplus[0])
+    elif layout.is_durable and _is_complete(layout):
+        # Spares stay for as long as they stand in for replicas that change shards.
+        yield from swap(layout)
     for node in reversed(layout.present):
         shard = layout.shard_of(node)
         if node.is_primary or shard is None or shard in surplus:
@@ -359,7 +352,12 @@ def _shrink(layout: Layout, view: View) -> _Options:
             reason = "leaves its shard to begin a new one"
         else:
             continue
-        yield _do(Verb.DETACH, node, reason, parties=_left_primary(layout, node))
+        yield leave(layout, node, reason)
+
+
+def _is_complete(layout: Layout) -> bool:
+    shape = layout.shape
+    return [len(shard.active) for shard in layout.kept] == [shape.copies] * shape.shards
 
 
 def _surplus_shards(layout: Layout) -> list[Shard]:
@@ -388,12 +386,6 @@ def maybe_lack(layout: Layout) -> Plan | None:
     misfits = [node for node in misfits if not layout.is_idle_spare(node)]
     misfits += [shard.primary for shard in _surplus_shards(layout)]
     misfits += [shard.primary for shard in layout.kept if len(shard.active) > shape.copies]
-    if misfits and layout.is_durable:
-        return Plan(
-            State.BLOCKED,
-            f"members do not leave durable shards by themselves ({_listed(misfits)}); use "
-            "'clustrio cluster del-node', or set a larger shape",
-        )
     if (lacking := shape.size - len(layout.active_names)) > 0:
         text = f"the shape takes {shape.size} nodes, but there are {shape.size - lacking}"
         return Plan(State.NEEDS_NODES, text)
@@ -401,38 +393,16 @@ def maybe_lack(layout: Layout) -> Plan | None:
     if misfits or len(layout.kept) < shape.shards:
         strays = [node for node in layout.present if layout.is_alone(node) and node.facts.has_keys]
         if strays:
-            return Plan(State.WAITING, f"keys, but no slots, are at {_listed(strays)}")
+            return Plan(State.WAITING, f"keys, but no slots, are at {listed(strays)}")
         return Plan(State.WAITING, "no node is free for the shards that lack one")
     return None
-
-
-def is_gain(before: int, after: int) -> bool:
-    return after < before
-
-
-def _swap(layout: Layout) -> _Options:
-    """The first half of an exchange; `_fill` does the rest when the new copy is whole."""
-    if layout.is_durable:
-        return
-    replicas = [(s, node) for s in layout.kept for node in s.active if not node.is_primary]
-    for home, node in replicas:
-        crowding = home.crowding(node)
-        for shard, other in replicas if crowding else ():
-            if shard is home or other.facts.place == node.facts.place:
-                continue
-            after = shard.crowding(node, without=other) + home.crowding(other, without=node)
-            if is_gain(crowding + shard.crowding(other), after):
-                reason = f"becomes a replica of {shard.primary.label}, to keep copies apart"
-                parties = [shard.primary, home.primary]
-                yield _do(Verb.FOLLOW, node, reason, shard.primary, parties=parties)
-                break
 
 
 def _primaries(shards: Iterable[Shard]) -> list[Primary]:
     return [Primary(shard.primary.node_id, shard.primary.slots) for shard in shards]
 
 
-def _even_out(layout: Layout, view: View) -> _Options:
+def _even_out(layout: Layout, view: View) -> Options:
     counts = [len(shard.primary.slots) for shard in layout.kept]
     # In small shards, the slot that is left over by the division exceeds the threshold.
     if max(counts) - min(counts) > 1:
@@ -450,46 +420,3 @@ def _move(layout: Layout, view: View, moves: Sequence[Move], why: str) -> Plan:
     step = Step(Verb.MOVE, source.node_id, pair[1:], slots, pair[1:])
     reason = f"{source.label} moves {len(slots)} slots to {target.label}, because {why}"
     return Plan(State.WORKING, reason, step)
-
-
-def _domain(node: Member) -> str:
-    """The largest known thing with which a node fails."""
-    return node.facts.place.zone or node.facts.place.machine
-
-
-def spread_primaries(layout: Layout) -> _Options:
-    """Only primaries vote, so a zone with half of them would take the cluster down with it.
-
-    A zone with two fewer may be out of reach of one change of roles. So this follows chains of
-    them, and takes the last link first.
-    """
-    counts = Counter(_domain(shard.primary) for shard in layout.kept)
-    for start, most in counts.items():
-        reached = [start] if 2 * most >= len(layout.kept) else []
-        for domain in reached:
-            for shard in [each for each in layout.kept if _domain(each.primary) == domain]:
-                for node in [each for each in shard.active if _domain(each) not in reached]:
-                    if counts[_domain(node)] <= most - 2:
-                        primary = shard.primary
-                        reason = f"takes the lead from {primary.label}, to spread the votes"
-                        yield _do(Verb.LEAD, node, reason, primary, parties=[primary])
-                    else:
-                        reached.append(_domain(node))
-
-
-def _warnings(layout: Layout) -> tuple[str, ...]:
-    if not layout.shape.replicas:
-        return ("there are no replicas, so each node has the only copy of its keys",)
-    found = []
-    exposed = [
-        shard.primary
-        for shard in layout.kept
-        if all(_domain(one) == _domain(other) for one, other in combinations(shard.active, 2))
-    ]
-    if exposed:
-        found.append(f"all copies are in one zone or on one machine: {_listed(exposed)}")
-    domain, most = Counter(_domain(shard.primary) for shard in layout.kept).most_common(1)[0]
-    if 2 * most >= len(layout.kept) and not layout.is_durable:
-        text = f"{most} of {len(layout.kept)} primaries are in {domain or 'one place'}"
-        found.append(f"{text}, so no replica can be elected if that fails")
-    return tuple(found)

@@ -81,9 +81,13 @@ class Verb(Enum):
     FOLLOW = "follow"
     #: A replica and its primary change roles.
     LEAD = "lead"
-    #: A replica becomes an empty primary.
+    #: A node leaves its shard, and becomes an empty primary.
     DETACH = "detach"
     MOVE = "move"
+    #: The primary of a durable shard removes a member, which may not leave by itself.
+    RELEASE = "release"
+    #: The primary of a durable shard with two members chooses its witness.
+    APPOINT = "appoint"
 
 
 class Refusal(NamedTuple):
@@ -91,6 +95,16 @@ class Refusal(NamedTuple):
 
     verb: Verb
     reason: str
+
+
+class Membership(NamedTuple):
+    """What a node knows of its durable shard; empty if it is in none."""
+
+    shard_id: str = ""
+    member_ids: tuple[str, ...] = ()
+    witness_id: str = ""
+    #: At the primary: the replicas that are no members, and that it will not make members soon.
+    released_ids: tuple[str, ...] = ()
 
 
 class Facts(NamedTuple):
@@ -109,12 +123,14 @@ class Facts(NamedTuple):
     is_manual: bool = False
     has_aof: bool = False
     is_durable: bool = False
-    #: The members of its durable shard, if it is the primary.
-    member_ids: tuple[str, ...] = ()
+    membership: Membership = Membership()
     #: Roughly. Both are 0 on a node that evicts keys, or has no limit.
     used_bytes: int = 0
     limit_bytes: int = 0
     refusal: Refusal | None = None
+    #: `cluster-durable-witness`, and the opposite of `cluster-replica-no-failover`.
+    may_witness: bool = True
+    may_lead: bool = True
 
 
 class Member(NamedTuple):
@@ -155,7 +171,7 @@ class Step(NamedTuple):
 
     verb: Verb
     actor_id: str
-    #: The primary to replace, follow or move slots to, or the nodes to forget.
+    #: The primary to replace, follow or move slots to, or the nodes to forget, release or appoint.
     node_ids: tuple[str, ...] = ()
     slots: SlotSet = SlotSet()
     #: The nodes whose consent no majority can replace.

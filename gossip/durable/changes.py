@@ -4,8 +4,8 @@ Each change is a shard record, which counts from when it is in the log. The next
 it is committed, and the first until the record of the term is. So the quorums before and after
 a change share a member, and no two nodes can both be elected.
 
-A member is never removed because it is down, only because an operator says so: two nodes that count
-different members could both find a quorum.
+A member is never removed because it is down, only because an operator or the planner says so: two
+nodes that count different members could both find a quorum.
 """
 
 from typing import Final, TypeAlias

@@ -190,6 +190,11 @@ class Member:
         """Set the names of this node and of its shard."""
         self.state.node_id, self.state.shard_id = node_id, shard_id
 
+    def recall(self, promised: int) -> None:
+        """Before it joins a shard: a term from another one would depose the primary."""
+        assert not self.state.shard_id
+        self.state.promised = self.state.term = promised
+
     # ---- what operators do ---------------------------------------------------------------------
 
     def campaign(self, now: int) -> None:

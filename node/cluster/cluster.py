@@ -9,6 +9,8 @@ machine calls `tick` and `step`.
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from attrs import evolve
+
 from ...gossip import views
 from ...gossip.commands import AddSlots, Answer, PublishToNodes, Refused, Request, SetSlotImporting
 from ...gossip.core import GossipCore
@@ -251,12 +253,13 @@ class Cluster:
         if (own := self.shard_members.maybe_answer(request)) is not None:
             return own
         answer, outputs = self.core.command(request, self._now_ms())
+        if not isinstance(answer, Refused) and self.shard_members.leave_for(request):
+            # The new role and the end of the membership reach nodes.conf together.
+            outputs = evolve(outputs, save=self.core.stored(), must_sync=True)
         is_news = outputs.save is not None
         if is_news:
             self._runtime.flush()
         self._carry_out(outputs)
-        if not isinstance(answer, Refused):
-            self.shard_members.on_done(request)
         if is_news:
             self._runtime.flush()
         return answer
@@ -466,7 +469,7 @@ class Cluster:
             for slot in self._kernel.keyspace.filled_slots()
             if table.owner(slot) not in (None, my_id) and slot not in table.importing
         ]
-        if foreign and not self.shard.is_on:
+        if foreign and self.shard.config is None:
             count = self.trimmer.drop(foreign)
             self._kernel.log.warning(
                 f"Removed {count} keys in {len(foreign)} slots that belong to other nodes"

@@ -84,7 +84,7 @@ class Gate(Checks):
         self.served: bytearray | None = None
         #: Called after a change of `names`, `served` or `slot_use`.
         self.on_tables: Callable[[], None] = _nothing
-        #: Whether requests are postponed before they are checked, because the role is changing.
+        #: Whether requests are postponed before they are checked, while a role or owner changes.
         self.postpones_first = False
         #: The reasons why all clients must pass the gate.
         self._reasons: set[Step | str] = set()

@@ -45,7 +45,7 @@ class Holds:
         #: Per slot: 1 during the handover to another node.
         self._closed = bytearray(SLOT_COUNT)
         self._closed_count = 0
-        self._holds_data = False
+        self._holds_data = self._closes_first = False
         #: The waiting sessions and their requests.
         self._waiting: dict[Session, tuple[Command, list[bytes]]] = {}
 
@@ -56,6 +56,8 @@ class Holds:
 
     def _settle(self) -> None:
         """Update the gate and the waiting clients after a change."""
+        self._closes_first = self._closes_first and self._closed_count > 0
+        self._gate.postpones_first = self._holds_data or self._closes_first
         self._gate.set_postponement(self._postpone if self.are_any else None)
         for session, request in [*self._waiting.items()]:
             if not self._must_wait(session, *request):
@@ -127,8 +129,9 @@ class Holds:
         """Whether a slot is being handed over."""
         return bool(self._closed[slot])
 
-    def close_slots(self, slots: Iterable[int]) -> None:
+    def close_slots(self, slots: Iterable[int], *, even_if_refused: bool = False) -> None:
         """Postpone all requests for these slots."""
+        self._closes_first = self._closes_first or even_if_refused
         for slot in slots:
             self._closed_count += not self._closed[slot]
             self._closed[slot] = 1
@@ -144,7 +147,7 @@ class Holds:
     def hold_data(self, is_held: bool) -> None:
         """Postpone all requests for data, even those that would be refused now, or resume them."""
         if is_held != self._holds_data:
-            self._holds_data = self._gate.postpones_first = is_held
+            self._holds_data = is_held
             self._settle()
 
     # --- the gate's question -----------------------------------------------------------------

@@ -54,8 +54,12 @@ class Receiver(Protocol):
     def expects(self, sender: NodeId) -> bool:
         """Whether this node will belong to the shard of that primary."""
 
-    def leave_if_removed(self) -> None:
-        """Its primary leads another shard now: leave this one, unless this node is a member."""
+    @property
+    def is_member(self) -> bool:
+        """Whether its last record makes this node a member."""
+
+    def on_invited(self, shard_id: str) -> None:
+        """Its primary leads another shard: join that, unless this node is a member of one."""
 
     def step(self, sender: NodeId, message: Message) -> None:
         """Take in a message from another member, or from the witness."""
@@ -98,10 +102,12 @@ class ShardBus:
         shard = self._shard
         is_invited = isinstance(message, Heartbeat) and shard.expects(sender)
         if is_invited and shard_id != shard.shard_id:
-            shard.leave_if_removed()
-        # A new replica learns the name of the shard when it copies the data.
-        is_new = is_invited and not shard.shard_id
-        is_ours = is_new or shard_id == shard.shard_id
+            shard.on_invited(shard_id)
+        # A witness that has become a replica of the shard must not vote by its own, shorter log.
+        is_for_witness = isinstance(message, WitnessUpdate) or (
+            isinstance(message, VoteRequest) and message.witness_since and not shard.is_member
+        )
+        is_ours = shard_id == shard.shard_id and not is_for_witness
         promised = shard.promised if is_ours else self._storage.witness_state(shard_id).promised
         newest = max(getattr(message, "term", 0), getattr(message, "promised", 0))
         if isinstance(message, Attach | Attached):

@@ -2,7 +2,7 @@
 
 A replica becomes a member as soon as it has copied all data. A shard of two members gets a node of
 another shard as its witness, if possible on another machine. A member is removed only by an
-operator, never because it is down.
+operator or the planner, never because it is down.
 """
 
 from typing import Final
@@ -41,6 +41,7 @@ from ...gossip.durable.state import State
 from ...gossip.durable.wire import WitnessWanted
 from ...gossip.messages import NodeFlag, NodeId
 from ...gossip.state import Node, slots_in
+from ...slots.shape import Membership, Place, closeness
 from ..dispatch.kernel import Kernel
 from ..persistence.status import AofState, Persistence
 from .ports import ClusterState
@@ -51,6 +52,8 @@ _ASKED_MAX: Final = 16
 _ASK_TICKS: Final = 5
 #: How long no witness is appointed, so that an operator can repeat CLUSTER FORGET.
 _FORGET_TICKS: Final = 300
+#: Wishes of the planner last for a few node timeouts, each of which counts as at least this.
+_WISH_MIN_MS: Final = 2_000
 _SLOTS_STAY: Final = (
     "This shard is durable, so its slots only move as a whole: use CLUSTER MIGRATESLOTS, or "
     "'clustrio cluster reshard'"
@@ -71,11 +74,17 @@ class ShardMembers:
         self._no_witness_until = 0
         #: Slots that an operator has assigned to this primary, and that are in no record yet.
         self._added = 0
+        #: The nodes that are to leave, and the one that is to be the witness, with the time when
+        #: the planner said so. It says so again after a failover, if it still wants that.
+        self._leaving: dict[NodeId, int] = {}
+        self._wanted_witness: dict[NodeId, int] = {}
+        #: Why the last such wish has not been met.
+        self.last_refusal = ""
         kernel.config.on_change("cluster-durable", self._on_switch)
 
     def _on_switch(self) -> str | None:
         """CONFIG SET cluster-durable; returns why not, or None."""
-        shard, config = self._shard, self._shard.config
+        shard = self._shard
         if self._config.cluster_durable != shard.is_on and shard.slots.moves.are_any:
             return "slots are moving; wait for that, or use CLUSTER CANCELSLOTMIGRATIONS"
         if self._config.cluster_durable == shard.is_on or shard.is_primary:
@@ -86,7 +95,7 @@ class ShardMembers:
                 return "it needs appendonly yes"
             shard.begin()
             return None
-        if config is not None and self._cluster.core.node_id in config.members:
+        if shard.is_member:
             return "end it on the primary of this shard first"
         shard.leave()
         return None
@@ -113,6 +122,7 @@ class ShardMembers:
         self._cluster.core.set_shard_members(() if config is None else config.members)
         if member is None:
             return
+        self._end_wishes()
         if not shard.is_primary or config is None:
             self._added = 0
             self._follow(member.state)
@@ -138,6 +148,8 @@ class ShardMembers:
         self._added &= mine & ~config.kept_slots
         if self._added:
             self._change(Own(self._added), f"it has {self._added.bit_count()} more slots")
+            return
+        if any(self._let_go(each) for each in self._leaving if each in config.members):
             return
         if any(map(self._settle_replica, state.replicas_of(state.myself))):
             return
@@ -168,41 +180,59 @@ class ShardMembers:
     def _settle_replica(self, node: Node) -> bool:
         """Make a replica a member, or keep it from being one; returns whether anything changed."""
         node_id, config = node.node_id, self._shard.config
-        is_member = config is not None and node_id in config.members
-        if node.flags & NodeFlag.NOFAILOVER:
+        assert config is not None
+        is_member = node_id in config.members
+        if node.flags & NodeFlag.NOFAILOVER or node_id in self._leaving:
             assert self._shard.member is not None
             self._shard.member.add_learner(node_id)
-            return is_member and self._remove(node_id) is None
+            return is_member and self._let_go(node_id)
         if is_member:
             return False
         refusal = self._change(Add(node_id), f"{node_id} is a member")
         # The witness itself may have become a replica.
-        is_witness = config is not None and node_id in config.voters
-        if refusal == NEEDS_NO_WITNESS or is_witness:
+        if refusal == NEEDS_NO_WITNESS or node_id in config.voters:
             refusal = self._change(Appoint(None), "it has no witness")
         return refusal is None
 
     def _remove(self, node_id: NodeId) -> str | None:
         return self._change(Remove(node_id), f"{node_id} is a member no more")
 
+    def _let_go(self, node_id: NodeId) -> bool:
+        """Make the next change that removes a member; returns whether there was one."""
+        refusal = self._remove(node_id)
+        if refusal == STILL_ANSWERS:
+            refusal = self._change(Appoint(None), "it has no witness")
+        self.last_refusal = refusal or ""
+        return refusal is None
+
     def _care_for_witness(self, config: ShardConfig, *, is_urgent: bool) -> None:
         """`is_urgent`: the other member stops, and only waits until a witness has answered."""
         state, witness = self._cluster.core.state, config.witness
+        offers, wanted = self._shard.bus.offers, self._wanted_witness
         if witness is not None:
             node = state.nodes.get(witness.node_id)
             if node is None or node.is_failed or (is_urgent and node.inbound is None):
                 self._change(Appoint(None), "its witness has failed, so it has none")
+            elif witness.node_id in wanted:
+                wanted.clear()
+            elif not offers.isdisjoint(wanted):
+                self.last_refusal = self._change(Appoint(None), "it has no witness") or ""
             return
         nodes = [
             node
             for node in state.members()
             if node.shard_id != state.myself.shard_id and node.is_linked and not node.is_failing
         ]
-        if offers := [node for node in nodes if node.node_id in self._shard.bus.offers]:
-            hosts = {state.nodes[each].ip for each in config.members if each in state.nodes}
-            best = min(offers, key=lambda node: (node.ip in hosts, node.node_id))
-            self._shard.bus.offers.clear()
-            self._change(Appoint(best.node_id), f"{best.node_id} is its witness")
+        places = [Place(machine=node.ip) for node in map(state.nodes.get, config.members) if node]
+
+        def cost(node: Node) -> tuple[bool, int, NodeId]:
+            nearness = sum(closeness(Place(machine=node.ip), place) for place in places)
+            return node.node_id not in wanted, nearness, node.node_id
+
+        nodes.sort(key=cost)
+        if best := next((node.node_id for node in nodes if node.node_id in offers), None):
+            if self._change(Appoint(best), f"{best} is its witness") is None:
+                offers.clear()
         elif is_urgent or self._ticks % _ASK_TICKS == 0:
             for node in nodes[:_ASKED_MAX]:
                 self._shard.bus.post(node.node_id, WitnessWanted())
@@ -212,6 +242,53 @@ class ShardMembers:
         if refusal is None:
             self._log.notice(f"Durable shard: {text}.")
         return refusal
+
+    # --- what the planner asks for ---------------------------------------------------------------
+
+    def release(self, node_id: NodeId) -> None:
+        """Remove a member, and do not add it again for a while, so that it can leave."""
+        self._leaving[node_id], self.last_refusal = self._shard.now(), ""
+        self._shard.hurry()
+
+    def appoint(self, node_id: NodeId) -> None:
+        """Replace the witness, as soon as that node has offered to be one."""
+        self._wanted_witness, self.last_refusal = {node_id: self._shard.now()}, ""
+        self._shard.bus.offers.clear()
+        self._shard.bus.post(node_id, WitnessWanted())
+
+    def _recent(self, wishes: dict[NodeId, int], timeouts: float) -> dict[NodeId, int]:
+        age_ms = timeouts * max(self._config.cluster_node_timeout, _WISH_MIN_MS)
+        return {each: at for each, at in wishes.items() if self._shard.now() - at < age_ms}
+
+    def _end_wishes(self) -> None:
+        if self._wanted_witness:
+            self._wanted_witness = self._recent(self._wanted_witness, 1)
+        if self._leaving:
+            state, config = self._cluster.core.state, self._shard.config
+            present = [node.node_id for node in state.replicas_of(state.myself)]
+            present += config.members if config else ()
+            # A node may still leave for half a timeout after the planner has last seen it released.
+            recent = self._recent(self._leaving, 3)
+            self._leaving = {each: at for each, at in recent.items() if each in present}
+
+    @property
+    def is_changing(self) -> bool:
+        """Whether a record is not committed yet, or a wish that has just been made is not met."""
+        member, config = self._shard.member, self._shard.config
+        if member is None or config is None or not self._shard.is_primary:
+            return False
+        is_due = any(each in config.members for each in self._recent(self._leaving, 1))
+        return is_due or bool(self._wanted_witness) or not member.is_settled
+
+    def membership(self) -> Membership:
+        shard, config = self._shard, self._shard.config
+        leaving = sorted(self._recent(self._leaving, 2))
+        if config is None:
+            return Membership(shard.shard_id, released_ids=tuple(leaving))
+        is_certain = shard.member is not None and shard.member.is_settled
+        released = tuple(each for each in leaving if is_certain and each not in config.members)
+        witness_id = "" if config.witness is None else config.witness.node_id
+        return Membership(shard.shard_id, config.members, witness_id, released)
 
     # --- what operators ask for ------------------------------------------------------------------
 
@@ -270,18 +347,20 @@ class ShardMembers:
             self._added |= slots & ~state.assigned
         return None
 
-    def on_done(self, request: Request) -> None:
-        """The bus has carried out a request."""
-        if isinstance(request, Replicate | Reset) and self._shard.config is not None:
-            # To its old shard, this is a member that has lost its disk, if it still is one.
-            self._log.notice("Durable shard: this node has left it.")
-            self._shard.leave()
-            self._shard.begin()
+    def leave_for(self, request: Request) -> bool:
+        """The bus has accepted a request; returns whether this node has left its shard for it."""
+        if not (isinstance(request, Replicate | Reset) and self._shard.shard_id):
+            return False
+        # To its old shard, this is a member that has lost its disk, if it still is one.
+        self._log.notice("Durable shard: this node has left it.")
+        self._shard.leave()
+        self._shard.begin()
+        return True
 
     def _has_promised_keys(self) -> bool:
         """Whether this node may have acknowledged writes to keys that its shard still has."""
         config = self._shard.config
-        if config is None or self._cluster.core.node_id not in config.members:
+        if config is None or not self._shard.is_member:
             return False
         return bool(config.kept_slots) or self._shard.slots.moves.are_any
 

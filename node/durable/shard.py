@@ -253,7 +253,8 @@ class Shard:
             return 0, ()
         end = positions.position.offset
         self._replication.continue_from(positions.position)
-        return end, history_from(positions.notes, end)
+        # Its terms and offsets could pass for those of the next shard.
+        return end, () if self._storage.has_foreign_log else history_from(positions.notes, end)
 
     def on_renamed(self, node_id: NodeId) -> None:
         """This node has a new ID."""
@@ -310,6 +311,11 @@ class Shard:
         return self.member is not None and self.member.state.role is Role.PRIMARY
 
     @property
+    def is_member(self) -> bool:
+        """Whether its last record makes this node a member."""
+        return self.config is not None and self._cluster.core.node_id in self.config.members
+
+    @property
     def is_deposed(self) -> bool:
         """Whether the bus calls this member a primary, although it is none."""
         if self.member is None or self.is_primary or (self.config is None and self.may_begin):
@@ -335,8 +341,8 @@ class Shard:
 
     def maybe_unready(self) -> str | None:
         """Why this node does not count as a copy of its shard; None if it does."""
-        member, config = self.member, self.config
-        if member is None or config is None or member.state.node_id not in config.members:
+        member = self.member
+        if member is None or not self.is_member:
             return "the node is not a member of its durable shard yet"
         state = member.state
         if self.is_primary:
@@ -379,12 +385,16 @@ class Shard:
         """Whether this node will belong to the shard of that primary."""
         return self.is_on and sender == self._cluster.core.state.myself.replica_of
 
-    def leave_if_removed(self) -> None:
-        """Its primary leads another shard now: leave this one, unless this node is a member."""
-        if self.config is not None and self._cluster.core.node_id not in self.config.members:
+    def on_invited(self, shard_id: str) -> None:
+        """Its primary leads another shard: join that, unless this node is a member of one."""
+        if self.member is None or self.is_member:
+            return
+        if self.shard_id:
             self._kernel.log.notice("Durable shard: this node has left it, to join a new one.")
             self.leave()
             self.begin()
+        self.member.recall(self._storage.promised_in(shard_id))
+        self.join(shard_id)
 
     def member_hosts(self) -> list[str]:
         """The IP address of each other member."""

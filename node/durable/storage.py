@@ -20,6 +20,8 @@ _SHARD: Final = "durable-shard"
 _BOOT: Final = "durable-boot"
 _MEMBER: Final = "durable-member/"
 _PROMISED: Final = "durable-promised"
+_PROMISED_IN: Final = "durable-promised/"
+_FOREIGN_LOG: Final = "durable-foreign-log"
 _WITNESS: Final = "durable-witness/"
 _NOTHING: Final = "-"
 
@@ -58,6 +60,8 @@ class ShardStorage:
         """Note what a member must not forget; `is_synced`: its file survives a power failure."""
         self._put(_MEMBER, hard_state_words(hard_state))
         self._notes[_SHARD] = shard_id or _NOTHING
+        if hard_state.position.term or not hard_state.is_incomplete:
+            self._notes.pop(_FOREIGN_LOG, None)
         self._notes[_BOOT] = _NOTHING if is_synced else self._boot_id or _NOTHING
 
     def witness_state(self, shard_id: str) -> WitnessState:
@@ -72,12 +76,25 @@ class ShardStorage:
     def leave(self) -> None:
         """Forget that this node was a member, but not in which terms it may have voted."""
         promised = self._notes.get(f"{_MEMBER}promised", str(self.promised))
+        shard_id = self._notes.get(_SHARD, _NOTHING)
         self.hard_state = None
         ours = [name for name in self._notes if name.startswith("durable-")]
-        for name in [name for name in ours if not name.startswith(_WITNESS)]:
-            del self._notes[name]
+        for name in ours:
+            if not name.startswith((_WITNESS, _PROMISED_IN, _FOREIGN_LOG)):
+                del self._notes[name]
         if promised != "0":
             self._notes[_PROMISED] = promised
+        if shard_id != _NOTHING:
+            self._notes[_PROMISED_IN + shard_id], self._notes[_FOREIGN_LOG] = promised, "yes"
+
+    @property
+    def has_foreign_log(self) -> bool:
+        """Whether the AOF may still be that of a shard which this node has left."""
+        return _FOREIGN_LOG in self._notes
+
+    def promised_in(self, shard_id: str) -> int:
+        """The newest term from before this node left that shard; 0 if it was never in it."""
+        return number_from(self._notes.get(_PROMISED_IN + shard_id, "0"))
 
     @property
     def promised(self) -> int:

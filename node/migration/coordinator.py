@@ -259,7 +259,8 @@ class SlotMigration:
         if self._holds.are_keys_locked:
             return False
         self.note(job, JobState.PAUSED)
-        self._holds.close_slots(job.slots)
+        # A durable shard refuses slots as soon as it gives them away, before the target has them.
+        self._holds.close_slots(job.slots, even_if_refused=self._cluster.shard.is_on)
         return True
 
     def grant(self, job: SlotJob, limit_ms: int) -> None:

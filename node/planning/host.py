@@ -73,19 +73,21 @@ class NodeHost:
         config, state, shard = self._kernel.config, self._state, self._cluster.shard
         self._measure_memory()
         machine = config.cluster_machine or config.host_name
-        key_count = self._cluster.keys_in_all()
+        key_count, members = self._cluster.keys_in_all(), self._cluster.shard_members
         facts = Facts(
             Place(_printable(config.availability_zone), _printable(machine)),
             is_whole=self._is_whole(),
             has_keys=key_count > 0,
             is_large=key_count > _FEW_KEYS,
-            is_busy=self._migration.is_moving or state.manual is not None,
+            is_busy=self._migration.is_moving or state.manual is not None or members.is_changing,
             has_open_slots=bool(state.migrating_to or state.importing_from),
             has_aof=config.appendonly,
             is_durable=shard.is_on,
-            member_ids=shard.config.members if shard.config and shard.is_primary else (),
+            membership=members.membership(),
             used_bytes=self._used_bytes,
             limit_bytes=self._limit_bytes,
+            may_witness=config.cluster_durable_witness,
+            may_lead=not config.cluster_replica_no_failover,
         )
         return Local(self._loading.is_active, self._shutdown.is_under_way, facts)
 
@@ -208,6 +210,10 @@ class NodeHost:
                 self.given_up_slot_count += self._state.myself.mask.bit_count()
             case Verb.MOVE:
                 self._move(step)
+            case Verb.RELEASE:
+                self._cluster.shard_members.release(step.node_ids[0])
+            case Verb.APPOINT:
+                self._cluster.shard_members.appoint(step.node_ids[0])
         if self._failure:
             log.warning(f"Plan: that was refused: {self._failure}")
 
@@ -227,8 +233,11 @@ class NodeHost:
 
     def last_failure(self) -> str:
         failure, jobs = self._failure, self._migration.log.jobs
-        if not failure and jobs and self._last_step and self._last_step.verb is Verb.MOVE:
+        verb = None if failure or self._last_step is None else self._last_step.verb
+        if verb is Verb.MOVE and jobs:
             failure = jobs[0].message
+        elif verb in (Verb.RELEASE, Verb.APPOINT):
+            failure = self._cluster.shard_members.last_refusal
         return _printable(f"that has failed: {failure or 'its log may say why'}")
 
 

@@ -247,20 +247,3 @@ def test_a_shard_that_has_lost_all_disks_goes_on_without_its_keys(tmp_path: Path
         assert 0 < len(fleet.keys()) == kept_count < len(KEYS)
         info = lost.client.info("cluster")
         assert (info["cluster_plan_given_up_slots"], info["cluster_plan_pending"]) == (8192, 0)
-
-
-def test_durable_shards_form_and_heal_but_do_not_shrink(tmp_path: Path) -> None:
-    words = "--cluster-durable", "yes", "--appendonly", "yes"
-    with started(tmp_path, 3, *words, "--cluster-shards", "1", "--cluster-replicas", "2") as fleet:
-        fleet.settle()
-        fleet.write()
-        primary = fleet.shards()[0][0]
-        primary.lose_disk()
-        primary.start()
-        fleet.settle()
-        fleet.assert_shape(1, 3)
-        assert fleet.keys() == KEYS
-        assert fleet.shards()[0][0].client.info()["durable_members"] == 3
-        fleet.command("shape", "--replicas", 1)
-        fleet.settle("blocked")
-        assert "members do not leave durable shards" in fleet.command("shape").must(1).out

@@ -8,12 +8,14 @@ import pytest
 
 from clustrio.gossip.planner import messages
 from clustrio.gossip.planner.wire import decode, encode
-from clustrio.slots.shape import Facts, Place, Refusal, Shape, Step, Verb
+from clustrio.slots.shape import Facts, Membership, Place, Refusal, Shape, Step, Verb
 from clustrio.slots.slotset import SlotSet
 
 SLOTS: Final = SlotSet.of_text("0-9 77")
 DECLARATION: Final = messages.Declaration(2, "a", "b", Shape(3, 1))
-FACTS: Final = Facts(Place("zône", "m"), True, member_ids=("a",), refusal=Refusal(Verb.MOVE, "no"))
+FACTS: Final = Facts(
+    Place("zône", "m"), True, membership=Membership("s", ("a",)), refusal=Refusal(Verb.MOVE, "no")
+)
 EXAMPLES: Final[list[messages.Message]] = [
     messages.Probe(5, would_found=True),
     messages.Identity(5, "n", None),

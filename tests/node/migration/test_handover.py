@@ -103,6 +103,15 @@ def test_first_give_then_take(pair: DurablePair) -> None:
     assert not pair.a.cluster.trimmer.pending_key_count
 
 
+def test_requests_wait_between_giving_and_taking(pair: DurablePair) -> None:
+    client = pair.a.connect()
+    assert pair.a.migration.close_slots(pair.job)
+    pair.give()
+    assert client.send(("GET", key(3))) == []
+    pair.finish()
+    assert str(client.send()[0]).startswith("MOVED")
+
+
 def test_scripts_and_transactions_reach_no_slots_that_were_given_away(pair: DurablePair) -> None:
     client = pair.a.connect()
     assert client.send(("MULTI",), ("SET", key(3), "late")) == ["OK", "QUEUED"]

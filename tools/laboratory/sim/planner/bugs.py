@@ -6,7 +6,7 @@ from typing import Final, NamedTuple
 from .....gossip.planner import consent, core, search
 from .....gossip.planner.host import Settings
 from .....gossip.planner.messages import Declaration
-from .....slots import layout, plan_shape
+from .....slots import layout, plan_durable, plan_places, plan_shape, steps
 from .....slots.shape import Presence, Shape
 from ..planting import Bug, Replace, no, nothing, yes
 
@@ -86,9 +86,24 @@ def take_over_durable(replace: Replace) -> None:
     replace(plan_shape.elects_by_itself, no)
 
 
+def leave_without_release(replace: Replace) -> None:
+    """A member leaves its durable shard as any replica does."""
+    replace(steps.needs_release, no)
+
+
+def swap_with_one_disk(replace: Replace) -> None:
+    """One of two members changes shards, and no spare stands in."""
+    replace(plan_durable.can_spare, yes)
+
+
+def keep_any_witness(replace: Replace) -> None:
+    """A witness stays on a spare, or in the zone of a member."""
+    replace(plan_durable.appoint, _none)
+
+
 def swap_without_gain(replace: Replace) -> None:
     """Replicas change shards although that makes nothing better."""
-    replace(plan_shape.is_gain, lambda before, after: after <= before)
+    replace(plan_places.is_gain, lambda before, after: after <= before)
 
 
 def fight_the_person(replace: Replace) -> None:
@@ -103,7 +118,7 @@ def ask_before_filling(replace: Replace) -> None:
 
 def ignore_primaries_per_zone(replace: Replace) -> None:
     """The votes stay where they happen to be."""
-    replace(plan_shape.spread_primaries, _none)
+    replace(plan_places.spread_primaries, _none)
 
 
 class Hunt(NamedTuple):
@@ -149,6 +164,9 @@ HUNTS: Final[dict[Callable[[Replace], None], Hunt]] = {
         "owners", "partition outage", 14, shape=Shape(3, 0), has_aof=False, spare_count=4
     ),
     take_over_durable: _hunt("owners", "wipe", is_durable=True, has_aof=True),
+    leave_without_release: _hunt("members", "shape", is_durable=True, has_aof=True),
+    swap_with_one_disk: _hunt("members", "shape", 65, is_durable=True, has_aof=True),
+    keep_any_witness: _hunt("members", "", is_durable=True, has_aof=True),
     swap_without_gain: _hunt("ends", "", 4, zone_count=2),
     fight_the_person: _hunt("still", "person", 1),
     ask_before_filling: _hunt("ends", "version"),

@@ -5,6 +5,8 @@
 * **kept**: no step destroys the last copy of a slot, gives up data that a disk still has, or takes
   a shard whose copies are well placed below their number.
 * **owners**: only proof or a majority replaces a primary, and in durable shards neither does.
+* **members**: no member leaves a durable shard whose primary counts on it, a release leaves two
+  copies if the shape has as many, and in the end the right nodes are members and witnesses.
 * **turns**: steps with the consent of the same nodes do not overlap.
 * **still**: no slot moves unless the shape has changed, nothing is copied because of a node that
   returns in time, and a person is left alone.
@@ -18,6 +20,7 @@ from .....slots.shape import Shape, State, Step, Verb, closeness
 from .....slots.slotset import SlotSet
 from ..verdict import NotConverged, Violation
 from .bus import BusNode
+from .durable import DurableNode
 from .node import Node, Surroundings
 
 
@@ -91,6 +94,8 @@ class Checks:
         self.step_count += step.verb is not Verb.FORGET
         self._check_turns(node, step)
         self._check_still(node, step)
+        if isinstance(node, DurableNode) and not self._is_news():
+            self._check_members(node, step)
         if step.verb in (Verb.TAKE_OVER, Verb.GIVE_UP):
             self._check_successor(node, step)
         elif step.verb in (Verb.FOLLOW, Verb.DETACH) and node.data:
@@ -143,6 +148,30 @@ class Checks:
                 raise Violation("kept", f"{node.name} gives up what {holders[0].name} has")
             self._excused |= lost.slots
 
+    def _check_members(self, node: DurableNode, step: Step) -> None:
+        group, shape = node.group, node.declaration and node.declaration.shape
+        if group is None or shape is None:
+            return
+        is_counted_on = node.is_member and not node.is_primary and node.has_quorum
+        is_led = group.primary_id in self._world.by_id and group.primary_id in node.outbound
+        if step.verb in (Verb.FOLLOW, Verb.DETACH) and is_counted_on and is_led:
+            raise Violation("members", f"{node.name} leaves a shard that has not released it")
+        if step.verb is Verb.RELEASE and node.myself.slots:
+            ids = {each.node_id for each in self._shard(node.node_id) if node.reaches(each)}
+            ids &= node.known.keys() & group.member_ids
+            if step.node_ids[0] in ids and len(ids) <= min(2, shape.copies):
+                raise Violation("members", f"{node.name} releases a member that it needs")
+
+    def _check_witness(self, primary: DurableNode, active: list[Node]) -> None:
+        shard, group = self._shard(primary.node_id), primary.group
+        if group is None or set(group.member_ids) != {node.node_id for node in shard}:
+            raise Violation("members", f"the members of {primary.name} are not its replicas")
+        others = [node for node in active if node not in shard]
+        zones = {node.place.zone for node in shard} - {""}
+        best = [node for node in others if node.place.zone not in zones] or others
+        if len(shard) == 2 and best and group.witness_id not in [node.node_id for node in best]:
+            raise Violation("members", f"the witness of {primary.name} is a spare, or too near")
+
     def _shard(self, primary_id: str) -> list[Node]:
         nodes = self._world.nodes.values()
         return [each for each in nodes if each.myself.primary_id == primary_id and each.is_whole]
@@ -151,8 +180,6 @@ class Checks:
         if self._is_news() or node.declaration is None or node.declaration.shape is None:
             return
         slots = node.known[node.myself.primary_id].slots & node.data
-        if slots and self._world.options.is_durable:
-            raise Violation("owners", f"{node.name} leaves a durable shard")
         others = [each for each in self._holders(slots) if each is not node]
         is_crowded = any(closeness(node.place, each.place) for each in others)
         if slots and len(others) < (1 if is_crowded else node.declaration.shape.copies):
@@ -185,13 +212,17 @@ class Checks:
             raise NotConverged("ends", f"the shards have {counts} slots")
         if any(node.data or not node.is_primary or node in owners for node in nodes[shape.size :]):
             raise NotConverged("ends", "a spare is not empty")
-        if not world.options.zone_count or not shape.replicas or world.options.is_durable:
+        for owner in [each for each in owners if isinstance(each, DurableNode)]:
+            self._check_witness(owner, active)
+        if not world.options.zone_count or not shape.replicas:
             return
         is_exposed = any(len({node.place.zone for node in shard}) == 1 for shard in shards)
         most = max(Counter(owner.place.zone for owner in owners).values())
-        is_outvoted = 2 * most >= len(owners)
+        is_outvoted = 2 * most >= len(owners) and not world.options.is_durable
         if (is_exposed or is_outvoted) and not all(node.planner.plan.warnings for node in active):
             raise Violation("spread", "the loss of a zone would be fatal, and no plan says so")
         can_be_helped = world.options.zone_count == 3 and shape.shards > 2
+        if world.options.is_durable and shape.replicas == 1 and len(nodes) == shape.size:
+            can_be_helped = False  # No spare can stand in.
         if can_be_helped and (is_exposed or (is_outvoted and shape.shards != 4)):
             raise Violation("spread", "the loss of a zone would be fatal, and need not be")

@@ -15,6 +15,7 @@ from ..planting import nothing, planted
 from ..verdict import NotConverged, Outcome, Verdict, Violation
 from .bugs import BUGS
 from .checks import SplitError
+from .durable import has_lost_majority
 from .node import Node
 from .swarm import Options, draw_shape
 from .traffic import Traffic
@@ -158,7 +159,7 @@ class Run:
                 return True
             stuck_rounds = (stuck_rounds + 1) * world.is_in(State.BLOCKED, State.NEEDS_NODES)
             if is_done or stuck_rounds * self.options.round_ms > 3 * world.timeout_ms:
-                if self.options.is_durable and not is_done:
+                if not is_done and any(map(has_lost_majority, world.nodes.values())):
                     return False
                 stuck_rounds = 0
                 self._help()

@@ -62,7 +62,7 @@ def draw_shape(rng: random.Random) -> Shape:
 def draw(seed: int, node_count: int | None, fixed: Mapping[str, Any]) -> Options:
     """The options of a seed, except for those that are `fixed`."""
     rng = random.Random(f"options {seed}")
-    is_durable = rng.random() < 0.1
+    is_durable = rng.random() < 0.25
     options = Options(
         seed,
         draw_shape(rng),

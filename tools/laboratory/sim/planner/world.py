@@ -13,6 +13,7 @@ from .....slots.shape import Place, Plan, State, Verb
 from .....slots.slotset import SlotSet
 from .bus import BusNode, Link
 from .checks import Checks
+from .durable import DurableNode
 from .node import Node
 from .swarm import Options
 from .traffic import PING_MS, Traffic
@@ -96,7 +97,8 @@ class World:
             self._places += [Place(z, f"{z}{self.rng.randrange(2)}") for z in zones or [""]]
         self.remove(number)
         node_id = f"{self.rng.getrandbits(160):040x}"
-        node = Node(self, node_id, f"cache-{number}", self._places[number])
+        kind = DurableNode if self.options.is_durable else Node
+        node = kind(self, node_id, f"cache-{number}", self._places[number])
         self.nodes[number] = self.by_id[node_id] = node
         return node
 

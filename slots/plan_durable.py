@@ -1,0 +1,120 @@
+"""The rules of `plan_shape` that only durable shards need.
+
+Their members elect their primary, so the planner never replaces one. It tells primaries whom to
+release and whom to appoint, and they check that as they would for an operator.
+"""
+
+from typing import Final
+
+from .layout import Layout, Shard
+from .shape import Member, Plan, Presence, State, Step, Verb, closeness
+from .steps import Options, do, listed
+
+_LOST: Final = (
+    "without a majority, only a person may accept the loss of writes (CLUSTER FAILOVER TAKEOVER)"
+)
+
+
+def can_spare(shard: Shard, node: Member) -> bool:
+    """Whether all writes would still be on two disks without a replica."""
+    others = [each for each in shard.members if each is not node and shard.counts_on(each)]
+    return not shard.primary.slots or len(others) >= 2
+
+
+def _is_lost(layout: Layout, node_id: str) -> bool:
+    return node_id not in layout.by_id or node_id in layout.gone_ids
+
+
+def _has_left(layout: Layout, node_id: str, other: Member) -> bool:
+    """Whether a node that another one takes for a member of its shard will never be one again."""
+    if _is_lost(layout, node_id):
+        return True
+    node = layout.by_id[node_id]
+    if not node.is_up or layout.shard_of(node) is layout.shard_of(other):
+        return False
+    return node.facts.membership.shard_id != other.facts.membership.shard_id
+
+
+def _lacks_quorum(layout: Layout, node: Member) -> bool:
+    """Whether too few of the voters that a node knows are left."""
+    known = node.facts.membership
+    votes = [not _has_left(layout, each, node) for each in known.member_ids]
+    votes += [not _is_lost(layout, known.witness_id)] if known.witness_id else []
+    return bool(votes) and 2 * sum(votes) <= len(votes)
+
+
+def election(layout: Layout, shard: Shard) -> Plan:
+    """What becomes of a shard whose primary is gone."""
+    lost = shard.primary
+    if not shard.members:
+        text = f"{lost.label} is gone, and no other node of its durable shard is known"
+        advice = "start one, or accept the loss with 'clustrio cluster forget' and 'fix'"
+        return Plan(State.BLOCKED, f"{text}; {advice}")
+    can_elect = not all(_lacks_quorum(layout, node) for node in shard.members)
+    if can_elect and lost.presence is Presence.SILENT:
+        return Plan(State.WAITING, f"the replicas of {lost.label} are holding an election")
+    text = f"{lost.label} is gone, and its durable shard has elected no successor"
+    return Plan(State.BLOCKED, f"{text}; {_LOST}")
+
+
+def mend(layout: Layout) -> Options:
+    """Shards stop counting on members that are gone. Without a quorum, they cannot."""
+    for shard in layout.shards.values():
+        primary = shard.primary
+        member_ids = primary.facts.membership.member_ids
+        former_ids = [each for each in member_ids if _has_left(layout, each, primary)]
+        if not former_ids or primary.facts.is_busy or not primary.is_up:
+            continue
+        if primary.is_whole or not _lacks_quorum(layout, primary):
+            former = layout.by_id.get(former_ids[0])
+            label = former_ids[0][:8] if former is None else former.label
+            step = Step(Verb.RELEASE, primary.node_id, (former_ids[0],))
+            yield Plan(State.WORKING, f"{primary.label} releases the former {label}", step)
+        elif primary.slots or primary.facts.has_keys:
+            text = f"the durable shard of {primary.label} has lost too many nodes"
+            yield Plan(State.BLOCKED, f"{text}; {_LOST}")
+        else:
+            last = next((node for node in shard.members if node is not primary), primary)
+            yield do(Verb.DETACH, last, "leaves an empty durable shard that has lost its majority")
+
+
+def _witness_cost(layout: Layout, shard: Shard, node: Member) -> tuple[bool, int]:
+    """A spare may be removed at any time. With a member in its zone, a witness is half the use."""
+    place = node.facts.place
+    nearness = sum(closeness(place, each.facts.place) for each in shard.members)
+    return not layout.is_active(node), nearness
+
+
+def _pairs(layout: Layout) -> list[tuple[Shard, Member | None]]:
+    """The durable shards of two members, and their witnesses."""
+    return [
+        (shard, layout.by_id.get(known.witness_id))
+        for shard in layout.kept
+        if len((known := shard.primary.facts.membership).member_ids) == 2
+    ]
+
+
+def appoint(layout: Layout) -> Options:
+    """Primaries find a witness by themselves, but know neither the spares nor the zones."""
+    for shard, witness in _pairs(layout):
+        cost = None if witness is None else _witness_cost(layout, shard, witness)
+        if cost == (False, 0):
+            continue
+        able = [
+            (_witness_cost(layout, shard, node), node)
+            for node in layout.present
+            if node.is_up and node.facts.may_witness and layout.shard_of(node) is not shard
+        ]
+        best = min(able, key=lambda pair: pair[0], default=None)
+        if best is not None and (cost is None or best[0] < cost):
+            yield do(Verb.APPOINT, shard.primary, f"makes {best[1].label} its witness", best[1])
+
+
+def witness_warnings(layout: Layout) -> list[str]:
+    found = [
+        shard.primary
+        for shard, witness in _pairs(layout)
+        if witness is None or _witness_cost(layout, shard, witness) != (False, 0)
+    ]
+    text = "one failure can stop a shard whose witness is a spare, near a member, or missing"
+    return [f"{text}: {listed(found)}"] if found else []

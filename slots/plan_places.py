@@ -1,0 +1,96 @@
+"""The rules of `plan_shape` that keep copies, and votes, in different zones or machines."""
+
+from collections import Counter
+from collections.abc import Iterator
+from itertools import combinations
+
+from .layout import Layout, Shard
+from .plan_durable import can_spare, witness_warnings
+from .shape import Member, Plan, Verb
+from .steps import Options, do, leave, listed
+
+
+def is_gain(before: int, after: int) -> bool:
+    return after < before
+
+
+def _exchanges(layout: Layout) -> Iterator[tuple[Shard, Member, Shard, Member]]:
+    """A replica that is close to another copy, and one with which it should change shards."""
+    replicas = [(s, node) for s in layout.kept for node in s.active if not node.is_primary]
+    for home, node in replicas:
+        crowding = home.crowding(node)
+        for shard, other in replicas if crowding else ():
+            if shard is home or other.facts.place == node.facts.place:
+                continue
+            after = shard.crowding(node, without=other) + home.crowding(other, without=node)
+            if is_gain(crowding + shard.crowding(other), after):
+                yield home, node, shard, other
+
+
+def swap(layout: Layout) -> Options:
+    """The first half of an exchange; `_fill` does the rest when the new copy is whole.
+
+    If neither of two durable shards can do without its replica meanwhile, a spare stands in.
+    """
+    stuck = None
+    for home, node, shard, other in _exchanges(layout):
+        if not layout.is_durable or can_spare(home, node):
+            yield _change(layout, node, shard)
+        elif can_spare(shard, other):
+            yield _change(layout, other, home)
+        else:
+            stuck = stuck or home
+    for spare in filter(layout.is_idle_spare, layout.present if stuck else ()):
+        if stuck is not None and spare.is_up and spare.facts.may_lead and not spare.facts.has_keys:
+            reason = f"becomes a replica of {stuck.primary.label}, so that another one can leave"
+            yield leave(layout, spare, reason, stuck.primary)
+
+
+def _change(layout: Layout, node: Member, shard: Shard) -> Plan:
+    reason = f"becomes a replica of {shard.primary.label}, to keep copies apart"
+    return leave(layout, node, reason, shard.primary)
+
+
+def _domain(node: Member) -> str:
+    """The largest known thing with which a node fails."""
+    return node.facts.place.zone or node.facts.place.machine
+
+
+def spread_primaries(layout: Layout) -> Options:
+    """Only primaries vote, so a zone with half of them would take the cluster down with it.
+
+    A zone with two fewer may be out of reach of one change of roles. So this follows chains of
+    them, and takes the last link first.
+    """
+    counts = Counter(_domain(shard.primary) for shard in layout.kept)
+    for start, most in counts.items():
+        reached = [start] if 2 * most >= len(layout.kept) else []
+        for domain in reached:
+            for shard in [each for each in layout.kept if _domain(each.primary) == domain]:
+                for node in [each for each in shard.active if _domain(each) not in reached]:
+                    if counts[_domain(node)] <= most - 2:
+                        primary = shard.primary
+                        reason = f"takes the lead from {primary.label}, to spread the votes"
+                        yield do(Verb.LEAD, node, reason, primary, parties=[primary])
+                    else:
+                        reached.append(_domain(node))
+
+
+def warnings(layout: Layout) -> tuple[str, ...]:
+    if not layout.shape.replicas:
+        return ("there are no replicas, so each node has the only copy of its keys",)
+    found = []
+    exposed = [
+        shard.primary
+        for shard in layout.kept
+        if all(_domain(one) == _domain(other) for one, other in combinations(shard.active, 2))
+    ]
+    if exposed:
+        found.append(f"all copies are in one zone or on one machine: {listed(exposed)}")
+    domain, most = Counter(_domain(shard.primary) for shard in layout.kept).most_common(1)[0]
+    if 2 * most >= len(layout.kept) and not layout.is_durable:
+        text = f"{most} of {len(layout.kept)} primaries are in {domain or 'one place'}"
+        found.append(f"{text}, so no replica can be elected if that fails")
+    if layout.is_durable and any(_exchanges(layout)):
+        found.append("copies could be further apart: start one more node, which stands in for them")
+    return (*found, *witness_warnings(layout))

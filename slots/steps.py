@@ -1,0 +1,47 @@
+"""What the rules of `plan_shape` share: how they name steps and nodes."""
+
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, TypeAlias
+
+from .layout import Layout
+from .shape import Member, Plan, State, Step, Verb
+
+_NAMES_SHOWN: Final = 3
+
+#: Steps and reasons to wait, the most urgent first.
+Options: TypeAlias = Iterator[Plan]
+
+
+def do(
+    verb: Verb, actor: Member, reason: str, *others: Member, parties: Iterable[Member] = ()
+) -> Plan:
+    ids, party_ids = (tuple(node.node_id for node in nodes) for nodes in (others, parties))
+    step = Step(verb, actor.node_id, ids, party_ids=party_ids)
+    return Plan(State.WORKING, f"{actor.label} {reason}", step)
+
+
+def listed(nodes: Sequence[Member]) -> str:
+    text = ", ".join(node.label for node in nodes[:_NAMES_SHOWN])
+    return text + (f" and {len(nodes) - _NAMES_SHOWN} more" if len(nodes) > _NAMES_SHOWN else "")
+
+
+def needs_release(layout: Layout, node: Member) -> bool:
+    """A durable shard that counted on a node which has left might never find a quorum again."""
+    return layout.is_durable and not node.is_primary and node.primary_id not in layout.gone_ids
+
+
+def leave(layout: Layout, node: Member, reason: str, new_primary: Member | None = None) -> Plan:
+    """The next step by which a node leaves its shard, for another one or for none."""
+    home = layout.shard_of(node)
+    assert home is not None
+    old, must_ask = home.primary, needs_release(layout, node)
+    if must_ask and not home.has_released(node):
+        if old.facts.is_busy or not old.is_up:
+            return Plan(State.WAITING, f"{old.label} has yet to release {node.label}")
+        return do(Verb.RELEASE, old, f"releases {node.label}, which {reason}", node)
+    if must_ask and node.node_id in node.facts.membership.member_ids:
+        return Plan(State.WAITING, f"{node.label} has yet to learn that it is released")
+    parties = [old] if old.slots or must_ask else []
+    if new_primary is None:
+        return do(Verb.DETACH, node, reason, parties=parties)
+    return do(Verb.FOLLOW, node, reason, new_primary, parties=[new_primary, *parties])

@@ -1,0 +1,149 @@
+"""A node of a durable shard, as far as the decisions of a planner go.
+
+All nodes of a shard share one record, and so learn of a change at once. How they would agree on it
+is the subject of `sim/durable`.
+"""
+
+from typing import Final, cast
+
+from attrs import Factory, define
+
+from .....gossip.planner.host import Local
+from .....slots.address import Address
+from .....slots.shape import Membership, Step, Verb
+from .node import Node
+
+#: For how many node timeouts a primary says that it has released a replica.
+_RELEASE_TIMEOUTS: Final = 2
+
+
+@define(eq=False)
+class Group:
+    """The last record of a shard."""
+
+    shard_id: str
+    primary_id: str
+    member_ids: list[str]
+    witness_id: str = ""
+    #: Only in the memory of the primary.
+    released_at: dict[str, int] = Factory(dict)
+
+    @property
+    def voter_ids(self) -> list[str]:
+        return [*self.member_ids, self.witness_id] if self.witness_id else self.member_ids
+
+
+class DurableNode(Node):
+    """Its shard elects its primary, and it leaves a shard with slots only if it is no member."""
+
+    group: Group | None = None
+
+    def start(self, address: Address) -> None:
+        if self.group is not None and self.group.primary_id == self.node_id:
+            self.group.released_at.clear()
+        super().start(address)
+
+    @property
+    def is_member(self) -> bool:
+        return self.group is not None and self.node_id in self.group.member_ids
+
+    def _answers(self, node_id: str) -> bool:
+        node = cast("DurableNode | None", self.world.by_id.get(node_id))
+        if node is None or self.group is None or not self.reaches(node):
+            return False
+        return node.group is self.group or node_id == self.group.witness_id
+
+    def _are_majority(self, voter_ids: list[str]) -> bool:
+        return 2 * sum(map(self._answers, voter_ids)) > len(voter_ids)
+
+    @property
+    def has_quorum(self) -> bool:
+        return self.group is not None and self._are_majority(self.group.voter_ids)
+
+    def _replicas(self) -> list["DurableNode"]:
+        nodes = cast("list[DurableNode]", self.world.nodes.values())
+        others = [node for node in nodes if node.node_id in self.outbound and self.reaches(node)]
+        return [node for node in others if node.myself.primary_id == self.node_id]
+
+    def tick(self) -> None:
+        group = self.group
+        if group is None and self.is_primary and (self.myself.slots or self._replicas()):
+            self.group = Group(f"{self.node_id} {self.world.now}", self.node_id, [self.node_id])
+        elif group is not None and group.primary_id == self.node_id:
+            self._lead(group)
+        elif group is not None and self.myself.primary_id != group.primary_id:
+            self._follow(group.primary_id)
+        super().tick()
+
+    def _follow(self, primary_id: str) -> None:
+        if self._answers(primary_id) and primary_id in self.outbound:
+            self.hear(self.world.by_id[primary_id])
+            self.replicate(primary_id)
+
+    def _lead(self, group: Group) -> None:
+        world = self.world
+        oldest = world.now - (_RELEASE_TIMEOUTS + 1) * world.timeout_ms
+        group.released_at = {each: at for each, at in group.released_at.items() if at > oldest}
+        for node in self._replicas() if self.has_quorum else ():
+            node.group = node.group if node.is_member else group
+            if node.is_whole and not node.is_member and node.node_id not in group.released_at:
+                self._change([*group.member_ids, node.node_id])
+        is_needless = not self._answers(group.witness_id) and self._are_majority(group.member_ids)
+        if len(group.member_ids) == 2 and is_needless:
+            others = [each for each in self.outbound if each not in group.member_ids]
+            group.witness_id = min(others, default="")
+
+    def _change(self, member_ids: list[str]) -> None:
+        if self.group is not None and self.has_quorum and self._are_majority(member_ids):
+            self.group.member_ids, self.group.witness_id = member_ids, ""
+
+    def _wins(self, *, is_manual: bool = False) -> bool:
+        is_current = self.group is not None and self.group.primary_id == self.myself.primary_id
+        return is_current and self.is_member and self.has_quorum
+
+    def promote(self) -> None:
+        if self.group is not None:
+            self.group.primary_id, self.group.released_at = self.node_id, {}
+        super().promote()
+
+    def local(self) -> Local:
+        local, group = super().local(), self.group
+        if group is None:
+            return local._replace(facts=local.facts._replace(is_whole=False))
+        is_leading = group.primary_id == self.node_id
+        oldest = self.world.now - _RELEASE_TIMEOUTS * self.world.timeout_ms
+        recent = [each for each, at in group.released_at.items() if is_leading and at > oldest]
+        released = tuple(each for each in recent if each not in group.member_ids)
+        known = Membership(group.shard_id, tuple(group.member_ids), group.witness_id, released)
+        is_whole = self.is_whole and self.is_member and self.has_quorum
+        is_whole = is_whole and group.primary_id == self.myself.primary_id
+        return local._replace(facts=local.facts._replace(is_whole=is_whole, membership=known))
+
+    def run(self, step: Step) -> None:
+        group, other_id = self.group, "".join(step.node_ids[:1])
+        if step.verb in (Verb.FOLLOW, Verb.DETACH):
+            if self.is_member and self.known[self.myself.primary_id].slots:
+                return
+            self.group = None
+        elif group is not None and group.primary_id == self.node_id:
+            if step.verb is Verb.RELEASE:
+                group.released_at[other_id] = self.world.now
+                if other_id in group.member_ids:
+                    self._change([each for each in group.member_ids if each != other_id])
+            elif step.verb is Verb.APPOINT and self._are_majority(group.member_ids):
+                group.witness_id = other_id if len(group.member_ids) == 2 else ""
+        super().run(step)
+
+
+def has_lost_majority(node: Node) -> bool:
+    """Whether a node rightly waits for a person, once all nodes are up."""
+    if not isinstance(node, DurableNode):
+        return False
+    groups = [each.group for each in cast("list[DurableNode]", node.world.nodes.values())]
+    alive = {*node.world.by_id, *(each for group in groups if group for each in group.member_ids)}
+    is_all_lost = any(each.slots and each.node_id not in alive for each in node.known.values())
+    if node.group is None:
+        return is_all_lost
+    # A witness does not vote for a member that was away while its primary went on.
+    is_behind = node.group.primary_id not in node.world.by_id and not node.is_whole
+    return is_all_lost or is_behind or not node.has_quorum
