@@ -125,5 +125,13 @@ class Layout:
         shard = self.shard_of(node)
         return node.is_primary and not node.slots and shard is not None and len(shard.members) == 1
 
+    def lacks_replica(self) -> bool:
+        """Whether a shard with slots has only one copy, and all active nodes are in such shards."""
+        counts = [len(shard.members) for shard in self.shards.values() if shard.primary.slots]
+        if not self.shape.replicas or 1 not in counts or len(self.active_names) < self.shape.size:
+            return False
+        active = filter(self.is_active, self.present)
+        return all(node.is_up and self.holds_slots(node) for node in active)
+
     def is_idle_spare(self, node: Member) -> bool:
         return node.name != "" and not self.is_active(node) and self.is_alone(node)

@@ -72,6 +72,7 @@ def next_step(view: View) -> Plan:
         voter_ids=frozenset(node.node_id for node in needed),
         quorum=len({node.label for node in voters}) // 2 + 1,
         spare_ids=spare_ids,
+        lacks_replica=layout.lacks_replica(),
         missing_ids=frozenset(node.node_id for node in needed if not node.is_up),
     )
 

@@ -206,5 +206,7 @@ class Plan(NamedTuple):
     spare_ids: frozenset[str] = frozenset()
     #: The nodes that are neither up, nor gone, nor such spares.
     missing_ids: frozenset[str] = frozenset()
+    #: Whether a shard is without a replica, although no node is missing or outside the shards.
+    lacks_replica: bool = False
     #: Failures that the finished cluster would not survive.
     warnings: tuple[str, ...] = ()

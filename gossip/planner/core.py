@@ -76,6 +76,7 @@ class Planner:
         self._promise = Promise()
         self.search = Search(host, self._promise, settings)
         self._search_at, self._compared_at = now, now - IDLE_MS
+        self._is_searching = True
         # What is known of the others.
         self._peer_list: tuple[Peer, ...] = ()
         self._peers: dict[NodeId, Peer] = {}
@@ -186,6 +187,11 @@ class Planner:
         self._host.send([peer.inbound_id for peer in peers if peer.inbound_id is not None], message)
 
     # ---- the timer ----
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether ticks may be rare until a message arrives, or the bus has news."""
+        return self.plan.state in (State.DONE, State.OFF) and not self._is_searching
 
     def tick(self, now: int) -> None:
         """Call this about every 100 ms."""
@@ -346,6 +352,7 @@ class Planner:
         pause_ms = EAGER_MS if is_amiss else IDLE_MS
         is_open = self.search.look_for_members(declaration, self._peers, addresses, pause_ms, now)
         self._search_at = now + (_SEARCH_MS if is_open else EAGER_MS)
+        self._is_searching = is_open or len(heard) < len(members)
         others = [peer for peer in heard if peer.inbound_id is not None]
         if others and now - self._compared_at >= pause_ms:
             self._compared_at = now

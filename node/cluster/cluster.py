@@ -294,6 +294,8 @@ class Cluster:
             runtime.send(packet)
         for order in outputs.links:
             runtime.link(order)
+        if self.planning is not None and (outputs.changes or outputs.events or outputs.links):
+            self.planning.wake()
 
     def _apply(self, change: Change) -> None:
         match change:

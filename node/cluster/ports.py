@@ -54,7 +54,14 @@ class Planning(Protocol):
     def is_idle_spare(self) -> bool:
         """Whether the shape has no use for this node, and it holds nothing."""
 
+    @property
+    def is_replica_lacking(self) -> bool:
+        """Whether a shard has only one copy, although all nodes seem to be in their places."""
+
     def tick(self) -> None: ...
+
+    def wake(self) -> None:
+        """The bus has done more than to exchange heartbeats."""
 
     def receive(self, delivery: DeliverPlanMessage) -> None: ...
 

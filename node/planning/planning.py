@@ -28,8 +28,9 @@ _DIRECTIVES: Final = (
 _HARMLESS: Final = (commands.MeetNode, commands.CountFailureReports, commands.BumpEpoch)
 #: A reason to wait is logged when it has lasted this long.
 _LOG_AFTER_MS: Final = 3_000
-#: While there is nothing to do, the planner runs only this often, unless a message comes.
-_IDLE_TICK_MS: Final = 450
+#: While there is nothing to do, the planner runs only this often. What it tells the others is still
+#: fresh when it matters: each step follows news of the bus or a message, and these wake all nodes.
+_IDLE_TICK_MS: Final = 2_450
 
 
 class NodePlanning:
@@ -68,15 +69,18 @@ class NodePlanning:
 
     def _on_config(self) -> None:
         self._planner.configure(self._settings())
+        self.wake()
 
     def tick(self) -> None:
         now_ms, planner = self._kernel.clock.monotonic_ms, self._planner
         if now_ms < self._due_ms:
             return
         planner.tick(now_ms)
-        if planner.plan.state in (State.DONE, State.OFF):
-            self._due_ms = now_ms + _IDLE_TICK_MS
+        self._due_ms = now_ms + _IDLE_TICK_MS * planner.is_idle
         self._log(now_ms)
+
+    def wake(self) -> None:
+        self._due_ms = 0
 
     def _log(self, now_ms: int) -> None:
         plan, log = self._planner.plan, self._kernel.log
@@ -109,7 +113,6 @@ class NodePlanning:
             planner.receive(sender, delivery.link_id, message, now_ms)
         elif isinstance(message, Identity):
             planner.search.on_identity(sender, address, message, now_ms)
-        self._due_ms = 0
 
     def on_manual_change(self, request: commands.Request | None) -> None:
         if isinstance(request, commands.Reset):
@@ -117,7 +120,7 @@ class NodePlanning:
             self._planner = self._new_planner()
         elif not isinstance(request, _HARMLESS):
             self._planner.on_manual_change(self._kernel.clock.monotonic_ms)
-        self._due_ms = 0
+        self.wake()
 
     def declare(self, numbers: tuple[int, int] | None) -> None:
         shape = None if numbers is None else Shape(*numbers)
@@ -129,7 +132,7 @@ class NodePlanning:
             raise CommandError(text.encode())
         self._kernel.log.notice(f"Plan: the shape is now {self._shape_text()}.")
         # The reply is to follow the news to the other nodes.
-        self._due_ms = 0
+        self.wake()
         self.tick()
 
     def _shape_text(self) -> str:
@@ -140,6 +143,10 @@ class NodePlanning:
     @property
     def is_idle_spare(self) -> bool:
         return self._host.node_id in self._planner.plan.spare_ids
+
+    @property
+    def is_replica_lacking(self) -> bool:
+        return self._planner.plan.lacks_replica
 
     def shape_fields(self) -> dict[str, object]:
         declaration = self._planner.declaration

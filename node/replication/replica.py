@@ -124,6 +124,11 @@ _LOADING: Final = (b"-NOMASTERLINK", b"-LOADING")
 MYID_REFUSALS: Final = (b"NOPERM", b"ERR unknown command")
 
 
+def is_primary(node_id: str, introduction: ReplicaInfo) -> bool:
+    """Whether the node that has answered is the one that the replica is to copy."""
+    return node_id == introduction.primary_id
+
+
 class Handshake:
     """One attempt to synchronize with the primary."""
 
@@ -187,7 +192,7 @@ class Handshake:
             self._steps.insert(0, HandshakeStep.PRIMARY_ID)  # The ID is in the next line.
         elif line[:1] == b"-" and line[1:].startswith(MYID_REFUSALS):
             self.is_unverified = True
-        elif _text(line) != self._introduction.primary_id:
+        elif not is_primary(_text(line), self._introduction):
             raise LinkError(
                 f"The node at this address is not the primary {self._introduction.primary_id}: "
                 f"its reply to CLUSTER MYID is {_text(line)}"

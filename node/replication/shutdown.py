@@ -23,6 +23,7 @@ from ..errors import CommandError
 from ..persistence.loading import Loading
 from ..persistence.status import Persistence
 from .primary import Peer
+from .readiness import successors
 from .state import Replication
 
 SHUTDOWN_FAILED: Final = CommandError(b"ERR Errors trying to SHUTDOWN. Check logs.")
@@ -161,9 +162,7 @@ class Shutdown:
             if not self._is_paused and not self._replication.is_replica:
                 # It has been elected since the shutdown began.
                 self._pause()
-            peers = self._replication.peers
-            current = [peer for peer in peers if peer.acked_offset >= self._offset]
-            if membership.hand_over(current):
+            if membership.hand_over(successors(self._replication.peers, self._offset)):
                 self._redirects_until_ms = now_ms + _REDIRECTS_MS
                 self._consent_due_ms = now_ms + _CONSENT_MS
                 return True
@@ -175,8 +174,7 @@ class Shutdown:
     def _pause(self) -> None:
         """Pause writes, and ask the replicas how much they have."""
         if self._options.hands_over:
-            # Only an answer from now on counts: a replica that is stopping gives none, although it
-            # may stay connected while it saves its data.
+            # Only an answer from now on counts; see `successors`.
             self._replication.ask_for_acks()
         self._offset, self._is_paused = self._replication.offset, True
         self._replication.ask_for_acks()

@@ -27,10 +27,19 @@ def test_a_seed_determines_its_run() -> None:
 
 
 @pytest.mark.slow
+def test_a_large_cluster_loses_a_zone_and_plans_with_little_traffic() -> None:
+    """The more nodes, the longer the heartbeats are, and the less the probes count."""
+    outcome = Run(draw(0, 36, {})).go()
+    assert outcome.verdict is Verdict.OK
+    assert outcome.shares["are idle"] < 0.01
+    assert max(outcome.shares.values()) < 0.7
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("name", BUGS)
 def test_a_planted_bug_is_found(name: str) -> None:
     hunt = HUNTS[BUGS[name]]
-    for seed in range(hunt.first_seed, hunt.first_seed + 200):
+    for seed in sorted(range(200), key=lambda seed: seed < hunt.first_seed):
         if Run(draw(seed, None, {**hunt.fixed, "bug": name})).go().checker in hunt.checkers.split():
             assert Run(draw(seed, None, hunt.fixed)).go().verdict is Verdict.OK
             return

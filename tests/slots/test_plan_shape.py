@@ -78,5 +78,12 @@ def test_a_step_that_a_node_cannot_take_goes_to_another_or_shows_its_reason() ->
     assert found.reason.endswith("but it is broken")
 
 
+def test_a_shard_without_a_replica_is_noted_unless_a_node_shows_that_by_itself() -> None:
+    *others, last = cluster(3)
+    assert plan([*others, last._replace(primary_id="0")]).lacks_replica
+    for rest in ([last], [], [blank("n-5")], [last._replace(presence=Presence.SILENT)]):
+        assert not plan([*others, *rest]).lacks_replica
+
+
 def test_the_plan_warns_of_votes_that_cannot_be_spread() -> None:
     assert "2 of 4 primaries are in a" in plan(cluster(4), shards=4).warnings[0]

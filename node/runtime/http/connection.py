@@ -21,7 +21,7 @@ from ...features.client_eviction import ClientEviction
 from ...http import requests
 from ...http.conversation import Conversation, RefusalError, Request, Response, encode_response
 from ...http.dispatch import HttpDispatch
-from ...http.health import maybe_problem, maybe_unready
+from ...http.health import condition, maybe_problem
 from ...http.responses import (
     are_values,
     get_response,
@@ -31,6 +31,7 @@ from ...http.responses import (
     refusal_response,
 )
 from ...machine import Machine
+from ...replication.readiness import maybe_unready
 from ...replication.shutdown import Shutdown
 from ..clients.containment import ESSENTIAL, Task, serving
 from ..clients.link import Link
@@ -265,7 +266,8 @@ class HttpConnection:
         if question.path == "/live":
             return None
         if question.path == "/ready":
-            return maybe_unready(machine.parts[Shutdown], machine.loading, replication, cluster)
+            shutdown = machine.parts[Shutdown]
+            return maybe_unready(condition(shutdown, machine.loading, replication, cluster))
         return maybe_problem(
             is_loading=machine.loading.is_active,
             is_cluster_down=cluster is not None and not cluster.view.is_healthy,

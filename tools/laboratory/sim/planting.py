@@ -25,9 +25,9 @@ class Replace(Protocol):
         original: Callable[..., Any],
         replacement: Callable[..., Any],
         *,
-        only_in: ModuleType | None = None,
+        only_in: ModuleType | type | None = None,
     ) -> None:
-        """Replace a function in its whole package, or only where one module calls it."""
+        """Replace a function in its whole package, or only in one module or class."""
 
 
 Bug: TypeAlias = Callable[[Replace], None]
@@ -42,7 +42,7 @@ def planted(*bugs: Bug) -> Iterator[None]:
             original: Callable[..., Any],
             replacement: Callable[..., Any],
             *,
-            only_in: ModuleType | None = None,
+            only_in: ModuleType | type | None = None,
         ) -> None:
             name = original.__name__
             for module in [only_in] if only_in else _neighbours(original):

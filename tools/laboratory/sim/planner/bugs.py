@@ -6,6 +6,7 @@ from typing import Final, NamedTuple
 from .....gossip.planner import consent, core, search
 from .....gossip.planner.host import Settings
 from .....gossip.planner.messages import Declaration
+from .....node.replication import readiness, replica
 from .....slots import layout, plan_durable, plan_places, plan_shape, steps
 from .....slots.shape import Presence, Shape
 from ..planting import Bug, Replace, no, nothing, yes
@@ -30,9 +31,28 @@ def act_without_consent(replace: Replace) -> None:
     replace(consent.has_consent, yes)
 
 
+def yes_binds_nobody(replace: Replace) -> None:
+    """A node consents to a step while its consent to another one can still be used."""
+    replace(consent.is_bound_to_other, no)
+
+
 def ignore_cluster_id(replace: Replace) -> None:
     """A node meets all that the name leads to."""
     replace(search.is_ours, lambda answer, *_: answer.identity.declaration is not None)
+
+
+def shape_from_dns(replace: Replace) -> None:
+    """A cluster has as many shards as the addresses of its name are enough for."""
+    tick = core.Planner.tick
+
+    def derive(planner: core.Planner, now: int) -> None:
+        tick(planner, now)
+        shape = planner.declaration and planner.declaration.shape
+        count = len(planner.search._named)
+        if shape and 0 < count // shape.copies < shape.shards:
+            planner.declare(shape._replace(shards=count // shape.copies))
+
+    replace(tick, derive, only_in=core.Planner)
 
 
 def shape_from_command_line(replace: Replace) -> None:
@@ -71,6 +91,11 @@ def give_up_beside_silent_node(replace: Replace) -> None:
     replace(plan_shape.possible_holders, _none)
 
 
+def copy_a_stranger(replace: Replace) -> None:
+    """A replica copies whichever node has the address of its primary."""
+    replace(replica.is_primary, yes)
+
+
 def take_over_without_proof(replace: Replace) -> None:
     """Silence is taken for proof."""
     replace(layout.is_replaced, lambda node, _: node.presence >= Presence.LONG_SILENT)
@@ -99,6 +124,18 @@ def swap_with_one_disk(replace: Replace) -> None:
 def keep_any_witness(replace: Replace) -> None:
     """A witness stays on a spare, or in the zone of a member."""
     replace(plan_durable.appoint, _none)
+
+
+def ready_while_copying(replace: Replace) -> None:
+    """A replica is ready during its first synchronization, as it is healthy."""
+    behind = readiness.maybe_behind
+    replace(behind, lambda state: None if state is replica.LinkState.SYNC else behind(state))
+
+
+def hand_over_to_stopping(replace: Replace) -> None:
+    """A primary chooses a replica that has all data, without waiting for its answer."""
+    successors = readiness.successors
+    replace(successors, lambda replicas, offset: successors(replicas, offset - 1))
 
 
 def swap_without_gain(replace: Replace) -> None:
@@ -136,39 +173,35 @@ def _hunt(checkers: str, faults: str, first_seed: int = 0, **fixed: object) -> H
     )
 
 
-#: Each of them succeeds within 200 seeds.
+#: Each of them succeeds with one of the seeds 0 to 199.
 HUNTS: Final[dict[Callable[[Replace], None], Hunt]] = {
-    found_by_majority: _hunt("one", "all", 36, lists_all=False, spare_count=0),
-    found_without_silent_addresses: _hunt("one", "all", 30, lists_all=True, spare_count=2),
-    act_without_consent: _hunt(
-        "kept still ends",
-        "shape partition wipe",
-        56,
-        late_percent=20,
-        fault_count=3,
-        has_aof=True,
-        copy_ms=500,
-        lists_all=True,
-    ),
+    found_by_majority: _hunt("one", "all", 3, lists_all=False, spare_count=0),
+    found_without_silent_addresses: _hunt("one", "all", 8, lists_all=True, spare_count=2),
+    act_without_consent: _hunt("turns", ""),
+    yes_binds_nobody: _hunt("turns", "shape", 5, round_ms=100, lag_ms=600, fault_count=5),
     ignore_cluster_id: _hunt("one", "stranger"),
-    shape_from_command_line: _hunt("still", "shape restart", 36, fault_count=5),
+    shape_from_dns: _hunt("still", "dns", 1, lists_all=True),
+    shape_from_command_line: _hunt("still", "shape restart", 4, fault_count=5),
     forget_at_once: _hunt("still", "restart"),
     leave_before_whole: _hunt("kept", "shape", copy_ms=8_000),
-    move_to_shard_without_replicas: _hunt("kept", "shape", 17),
+    move_to_shard_without_replicas: _hunt("kept", "shape", 1),
     give_up_by_time_with_aof: _hunt(
-        "kept", "restart outage", 8, shape=Shape(3, 0), has_aof=True, spare_count=2
+        "kept", "restart outage", 13, shape=Shape(3, 0), has_aof=True, spare_count=2
     ),
     give_up_beside_silent_node: _hunt("kept", "successor", 8, shape=Shape(3, 1), fault_count=1),
-    take_over_without_proof: _hunt("owners still", "partition outage", 8),
+    copy_a_stranger: _hunt("kept", "stranger", 6),
+    take_over_without_proof: _hunt("owners still", "partition outage", 4),
     give_up_in_minority: _hunt(
-        "owners", "partition outage", 14, shape=Shape(3, 0), has_aof=False, spare_count=4
+        "owners", "partition outage", 5, shape=Shape(3, 0), has_aof=False, spare_count=4
     ),
     take_over_durable: _hunt("owners", "wipe", is_durable=True, has_aof=True),
-    leave_without_release: _hunt("members", "shape", is_durable=True, has_aof=True),
+    leave_without_release: _hunt("members", "shape", 2, is_durable=True, has_aof=True),
     swap_with_one_disk: _hunt("members", "shape", 65, is_durable=True, has_aof=True),
     keep_any_witness: _hunt("members", "", is_durable=True, has_aof=True),
+    ready_while_copying: _hunt("ready", "rolling", copy_ms=15_000, shape=Shape(2, 1)),
+    hand_over_to_stopping: _hunt("ready", "stop", shape=Shape(3, 2)),
     swap_without_gain: _hunt("ends", "", 4, zone_count=2),
-    fight_the_person: _hunt("still", "person", 1),
+    fight_the_person: _hunt("still", "person"),
     ask_before_filling: _hunt("ends", "version"),
     ignore_primaries_per_zone: _hunt("spread", "restart", zone_count=3),
 }

@@ -75,8 +75,8 @@ class BusNode:
         self.side = 0
         self.outbound: dict[str, Link] = {}
         self.inbound: dict[str, Link] = {}
-        #: None stands for a heartbeat.
-        self.inbox: deque[tuple[Link, Message | None]] = deque()
+        #: With the time of sending. None stands for a heartbeat.
+        self.inbox: deque[tuple[int, Link, Message | None]] = deque()
         #: The members without a working link, and since when.
         self.lost_at: dict[str, int] = {}
         self.silent_ids: set[str] = set()
@@ -240,7 +240,7 @@ class BusNode:
         self._changed_ids[self.node_id] = None
         for link in self.inbound.values():
             if link.ends_at is None:
-                link.opener.inbox.append((link, None))
+                link.opener.inbox.append((self.world.now, link, None))
 
     def hear(self, other: "BusNode") -> None:
         """Take in a heartbeat."""

@@ -3,19 +3,22 @@
 * **one**: no cluster is founded beside another, unless there are more nodes than the shape takes
   and the DNS hides the others. Nodes of different clusters never meet.
 * **kept**: no step destroys the last copy of a slot, gives up data that a disk still has, or takes
-  a shard whose copies are well placed below their number.
+  a shard whose copies are well placed below their number. In the end, the primaries have all data
+  that was replicated, unless its last disk was lost.
 * **owners**: only proof or a majority replaces a primary, and in durable shards neither does.
 * **members**: no member leaves a durable shard whose primary counts on it, a release leaves two
   copies if the shape has as many, and in the end the right nodes are members and witnesses.
-* **turns**: steps with the consent of the same nodes do not overlap.
+* **turns**: steps have the consent of a majority, and no node's consent serves two at once.
 * **still**: no slot moves unless the shape has changed, nothing is copied because of a node that
   returns in time, and a person is left alone.
+* **ready**: stopping one ready node at a time loses nothing, and pauses writes only for a moment.
 * **ends**, **spread**: see `check_result`.
 """
 
 from collections import Counter
 
-from .....gossip.planner.messages import Consent
+from .....gossip.planner.core import Planner
+from .....gossip.planner.messages import Consent, Proposal
 from .....slots.shape import Shape, State, Step, Verb, closeness
 from .....slots.slotset import SlotSet
 from ..verdict import NotConverged, Violation
@@ -45,10 +48,14 @@ class Checks:
         self._whole_at = 0
         #: Slots whose copies may be deleted, because a shard has gone on without them.
         self._excused = SlotSet()
+        #: The slots whose keys were on all copies once, and must be served in the end.
+        self._replicated = SlotSet()
+        #: Of all steps.
         self._count = 0
-        #: For each actor: when it last asked, and the count at its last consent.
-        self._consented: dict[str, tuple[int, int]] = {}
-        self._last_step: tuple[int, str, frozenset[str]] = (0, "", frozenset())
+        #: For each actor: when it asked, and the id of each voter and the count at its consent.
+        self._rounds: dict[str, tuple[int, dict[Planner, tuple[str, int]]]] = {}
+        #: The last step for which a voter's consent was used. A restart makes another voter of it.
+        self._served: dict[Planner, int] = {}
 
     def on_round(self) -> None:
         world = self._world
@@ -58,6 +65,28 @@ class Checks:
                 self.may_move = self.may_copy = not world.is_in(State.DONE)
         elif self._is_long_outage():
             self.may_copy = True
+
+    def on_write(self) -> None:
+        """Clients have written to all slots. They wait for the replicas that are connected."""
+        nodes = self._world.nodes.values()
+        if all(node.is_up and not node.is_saving and not node.lost_at for node in nodes):
+            for node in nodes:
+                self._replicated |= node.data & node.myself.slots
+
+    def on_disk_lost(self, node: Node) -> None:
+        self._replicated -= self._only_at(node, node.data)
+
+    def _only_at(self, node: Node, slots: SlotSet) -> SlotSet:
+        for holder in self._holders(slots):
+            slots -= SlotSet() if holder is node else holder.data
+        return slots
+
+    def check_data(self, checker: str) -> None:
+        lost = self._replicated
+        for node in self._world.nodes.values():
+            lost -= node.data & node.myself.slots
+        if lost:
+            raise Violation(checker, f"the keys of the slots {lost.text()} are lost")
 
     def _is_long_outage(self) -> bool:
         world = self._world
@@ -82,10 +111,15 @@ class Checks:
         if len(ids) > 1:
             raise Violation("one", f"{node.name} meets {other.name}, of another cluster or of none")
 
-    def on_consent(self, actor_id: str, consent: Consent) -> None:
-        self._count += 1
-        if consent.sent_at >= self._consented.get(actor_id, (0, 0))[0]:
-            self._consented[actor_id] = (consent.sent_at, self._count)
+    def on_proposal(self, actor_id: str, proposal: Proposal) -> None:
+        self._rounds.pop(actor_id, None)
+        if proposal.step is not None:
+            self._rounds[actor_id] = (proposal.sent_at, {})
+
+    def on_consent(self, voter: Node, actor_id: str, consent: Consent) -> None:
+        asked_at, given = self._rounds.get(actor_id, (-1, {}))
+        if consent.sent_at == asked_at:
+            given[voter.planner] = (voter.node_id, self._count)
 
     def _holders(self, slots: SlotSet) -> list[Node]:
         return [node for node in self._world.nodes.values() if not node.data.is_disjoint(slots)]
@@ -104,16 +138,23 @@ class Checks:
             self._check_target(node, step)
 
     def _check_turns(self, node: Node, step: Step) -> None:
-        """One of the nodes that consent to a step must have done so after the step before."""
+        """A majority has consented, and none of it before another step that it has served."""
+        asked_at, given = self._rounds.pop(node.node_id, (0, {}))
+        if self._world.now - asked_at > self._world.timeout_ms // 2:
+            given = {}
+        self._count += 1
+        for voter, (_, count) in given.items():
+            if count < self._served.get(voter, 0):
+                raise Violation("turns", f"{node.name} acts on consent from before the last step")
+            self._served[voter] = self._count
         voter_ids = node.planner.plan.voter_ids
-        asked_at, count = self._consented.pop(node.node_id, (0, 0))
+        ids = {node.node_id, *(voter_id for voter_id, _ in given.values())} & voter_ids
         needs_none = step.verb is Verb.FOLLOW and not node.data
-        if needs_none or self._world.now - asked_at > self._world.timeout_ms // 2:
-            return
-        last_count, last_id, last_voter_ids = self._last_step
-        if count <= last_count and last_id != node.node_id and last_voter_ids == voter_ids:
-            raise Violation("turns", f"{node.name} acts on consent from before the last step")
-        self._last_step = (self._count, node.node_id, voter_ids)
+        if (
+            2 * len(ids) <= len({node.known[each].name or each for each in voter_ids})
+            and not needs_none
+        ):
+            raise Violation("turns", f"{node.name} acts without the consent of a majority")
 
     def _check_still(self, node: Node, step: Step) -> None:
         world = self._world
@@ -147,6 +188,8 @@ class Checks:
             if holders and holders[0].node_id in node.known:
                 raise Violation("kept", f"{node.name} gives up what {holders[0].name} has")
             self._excused |= lost.slots
+            for holder in self._holders(lost.slots):
+                self._replicated -= holder.data & lost.slots
 
     def _check_members(self, node: DurableNode, step: Step) -> None:
         group, shape = node.group, node.declaration and node.declaration.shape
@@ -184,12 +227,8 @@ class Checks:
         is_crowded = any(closeness(node.place, each.place) for each in others)
         if slots and len(others) < (1 if is_crowded else node.declaration.shape.copies):
             raise Violation("kept", f"{node.name} leaves a shard that has too few copies then")
-        if not slots and node.data - self._excused:
-            rest = node.data - self._excused
-            for holder in self._holders(rest):
-                rest -= SlotSet() if holder is node else holder.data
-            if rest:
-                raise Violation("kept", f"{node.name} leaves with the last copy of {rest.text()}")
+        if not slots and (rest := self._only_at(node, node.data - self._excused)):
+            raise Violation("kept", f"{node.name} leaves with the last copy of {rest.text()}")
 
     def _check_target(self, node: Node, step: Step) -> None:
         shape = node.declaration and node.declaration.shape
@@ -212,6 +251,7 @@ class Checks:
             raise NotConverged("ends", f"the shards have {counts} slots")
         if any(node.data or not node.is_primary or node in owners for node in nodes[shape.size :]):
             raise NotConverged("ends", "a spare is not empty")
+        self.check_data("kept")
         for owner in [each for each in owners if isinstance(each, DurableNode)]:
             self._check_witness(owner, active)
         if not world.options.zone_count or not shape.replicas:

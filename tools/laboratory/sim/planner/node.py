@@ -5,12 +5,14 @@ command destroys it. Copies, moves and changes of roles take time, and fail if a
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
 from typing import Final, Protocol
 
 from .....gossip.members import BAN_MS
 from .....gossip.planner.core import Planner
 from .....gossip.planner.host import Local, Settings
-from .....gossip.planner.messages import Consent, Declaration, Message, Probe
+from .....gossip.planner.messages import Consent, Declaration, Message, Probe, Proposal
+from .....node.replication.replica import Handshake, HandshakeStep, LinkError, ReplicaInfo
 from .....slots.address import Address
 from .....slots.plan_shape import View
 from .....slots.shape import Facts, Place, Plan, State, Step, Verb
@@ -24,7 +26,8 @@ _LOAD_MS: Final = 500
 class Observer(Protocol):
     """Checks what the nodes do."""
 
-    def on_consent(self, actor_id: str, consent: Consent) -> None: ...
+    def on_proposal(self, actor_id: str, proposal: Proposal) -> None: ...
+    def on_consent(self, voter: "Node", actor_id: str, consent: Consent) -> None: ...
     def on_found(self, founder: "Node") -> None: ...
     def on_step(self, node: "Node", step: Step) -> None: ...
 
@@ -61,7 +64,10 @@ class Node(BusNode):
         self.data = NO_SLOTS
         #: The primary with which it has synchronized since its start.
         self.copy_of = ""
-        self.is_stopping = False
+        #: After SIGTERM, it first hands over. Then it saves its data, and answers nobody.
+        self.is_stopping = self.is_saving = False
+        #: How long messages take to reach it.
+        self.lag_ms = 0
         self.addresses_seen: list[Address] = []
         self._loaded_at = 0
         self._copied_at: int | None = None
@@ -73,7 +79,8 @@ class Node(BusNode):
     def start(self, address: Address) -> None:
         world, options = self.world, self.world.options
         self.start_bus(address)
-        self.copy_of, self._copied_at, self._job, self.is_stopping = "", None, None, False
+        self.copy_of, self._copied_at, self._job = "", None, None
+        self.is_stopping = self.is_saving = False
         self._loaded_at = world.now + _LOAD_MS * bool(self.data)
         limits = options.slots_per_step, options.probes_per_second
         settings = Settings(self.name, options.shape, world.timeout_ms, options.replace_ms, *limits)
@@ -93,7 +100,9 @@ class Node(BusNode):
             self.tick_links()
         inbox = self.inbox
         for _ in range(len(inbox) if world.is_on_time() else len(inbox) // 2):
-            link, message = inbox.popleft()
+            if world.now - inbox[0][0] < self.lag_ms:
+                break
+            _, link, message = inbox.popleft()
             if self.outbound.get(link.acceptor.node_id) is not link:
                 continue
             if message is not None:
@@ -112,10 +121,33 @@ class Node(BusNode):
         link = self.outbound.get(node_id)
         return None if link is None or link.ends_at is not None else self.world.by_id[node_id]
 
+    def maybe_primary(self) -> "Node | None":
+        """The primary from which it replicates at this moment."""
+        primary = self._maybe_linked(self.myself.primary_id)
+        is_able = primary is not None and primary.is_primary and self.world.now >= self._loaded_at
+        return primary if is_able else None
+
+    def _accepts(self, other: "Node") -> bool:
+        """Run the server's handshake with the node that has the address of this one's primary."""
+        introduction = ReplicaInfo(None, None, 6_379, None, self.node_id, self.myself.primary_id)
+        handshake = Handshake(introduction, None)
+        handshake.begin()
+        with suppress(LinkError):
+            while handshake.step is not HandshakeStep.PSYNC:
+                is_id = handshake.step is HandshakeStep.PRIMARY_ID
+                for line in (b"$40", other.node_id.encode()) if is_id else (b"+OK",):
+                    handshake.on_line(line)
+            return True
+        return False
+
     def _tick_replica(self) -> None:
-        world, primary = self.world, self._maybe_linked(self.myself.primary_id)
-        if primary is None or not primary.is_primary:
+        world, primary = self.world, self.maybe_primary()
+        if primary is None:
             self._copied_at = None
+            other = world.at.get(self.known[self.myself.primary_id].address)
+            is_other = other is not None and other.node_id != self.myself.primary_id
+            if other is not None and is_other and self.reaches(other) and self._accepts(other):
+                self.data = other.data
             if self.myself.primary_id in self.silent_ids and self.is_whole and self._wins():
                 self.promote()
         elif self.is_whole or (self.data and self.data == primary.data):
@@ -137,6 +169,13 @@ class Node(BusNode):
             for voter in voters
         )
         return primary_id in owners and 2 * votes > len(owners)
+
+    def stand(self) -> None:
+        """CLUSTER FAILOVER, with all data of the primary."""
+        primary = self.maybe_primary()
+        if primary is not None and self.is_whole and self._wins(is_manual=True):
+            self.data = primary.data
+            self.promote()
 
     def promote(self) -> None:
         slots = self.known[self.myself.primary_id].slots
@@ -168,9 +207,7 @@ class Node(BusNode):
         if other is None or not other.is_primary:
             return
         if step.verb is Verb.LEAD:
-            if self.copy_of == other.node_id and self._wins(is_manual=True):
-                self.data = other.data
-                self.promote()
+            self.stand()
         elif step.slots <= self.myself.slots and self.node_id in other.known:
             other.data |= self.data & step.slots
             for node in self.world.nodes.values():
@@ -210,12 +247,14 @@ class Node(BusNode):
     def send(self, link_ids: Sequence[int], message: Message) -> None:
         world = self.world
         world.count(message, len(link_ids))
+        if type(message) is Proposal:
+            world.checks.on_proposal(self.node_id, message)
         for link_id in link_ids:
             link = world.links.get(link_id)
             if link is not None and link.ends_at is None:
-                link.opener.inbox.append((link, message))
+                link.opener.inbox.append((world.now, link, message))
                 if type(message) is Consent:
-                    world.checks.on_consent(link.opener.node_id, message)
+                    world.checks.on_consent(self, link.opener.node_id, message)
 
     def save(self, declaration: Declaration) -> None:
         self.declaration = declaration

@@ -14,9 +14,11 @@ from .....slots.slotset import SlotSet
 from ..planting import nothing, planted
 from ..verdict import NotConverged, Outcome, Verdict, Violation
 from .bugs import BUGS
+from .bus import NOWHERE
 from .checks import SplitError
 from .durable import has_lost_majority
 from .node import Node
+from .stopping import Handover, is_ready
 from .swarm import Options, draw_shape
 from .traffic import Traffic
 from .world import World
@@ -52,6 +54,8 @@ class Run:
         self.world = World(options)
         self._rng = self.world.rng
         self._shape = options.shape
+        #: Whether all shapes so far had some.
+        self._has_had_replicas = options.shape.replicas > 0
         #: When faults end, and how.
         self._repairs: list[tuple[int, Callable[[], None]]] = []
 
@@ -208,16 +212,73 @@ class Run:
         world.note(f"** {node.name} {'loses its disk' if wipes else 'goes down'}")
         world.stop(node, is_silent=self._rng.random() < 0.5)
         if wipes:
-            world.checks.may_copy = True
-            node = world.create(int(node.name.rpartition("-")[2]))
+            world.checks.on_disk_lost(node)
+            node = self._replace(node)
         self._later(duration_ms, partial(self._start, node))
+
+    def _replace(self, node: Node) -> Node:
+        self.world.checks.may_copy = True
+        return self.world.create(int(node.name.rpartition("-")[2]))
+
+    def _hand_over(self, node: Node, *, is_undisturbed: bool = False) -> None:
+        self.world.note(f"** {node.name} gets SIGTERM")
+        handover = Handover(node, is_undisturbed=is_undisturbed)
+        while node.is_stopping:
+            self._round()
+            self.world.checks.fault_at = self.world.now
+            if self.options.is_durable or handover.is_over():
+                return
+
+    def _save(self, node: Node, save_ms: int) -> None:
+        def end() -> None:
+            if node.is_up and node.is_saving:
+                self._take_down(node, self._duration())
+                self.world.checks.fault_at = self.world.now
+
+        node.is_saving = True
+        self._later(save_ms, end)
 
     def _restart(self) -> None:
         for node in self._some(2):
             if self._rng.random() < 0.3:
-                node.is_stopping = True
-                self._round()
+                self._hand_over(node)
             self._take_down(node, self._duration())
+
+    def _stop(self) -> None:
+        is_undisturbed = not self._repairs and self.world.is_in(State.DONE)
+        for replica in self._some(4):
+            if (primary := replica.maybe_primary()) is not None:
+                self.world.note(f"** {replica.name} gets SIGTERM")
+                self._save(replica, self._rng.choice((500, 2_500)))
+                self._hand_over(primary, is_undisturbed=is_undisturbed)
+                self._save(primary, 0)
+                return
+
+    def _rolling(self) -> None:
+        world = self.world
+        while self._repairs:
+            self._round()
+        if self.options.is_durable or not self._become_ready(30_000):
+            return
+        world.write()
+        wipes = self._has_had_replicas and self._rng.random() < 0.7
+        for node in self._some(4):
+            self._hand_over(node)
+            world.note(f"** {node.name} ends{', and loses its disk' if wipes else ''}")
+            world.stop(node)
+            world.checks.fault_at = world.now
+            self._pass(self._rng.choice((0, 1_000)))
+            self._start(self._replace(node) if wipes else node)
+            if not self._become_ready(_SETTLE_MS):
+                raise NotConverged("ends", "a rolling update waits for ever")
+            world.checks.check_data("ready")
+
+    def _become_ready(self, limit_ms: int) -> bool:
+        for _ in range(limit_ms // self.options.round_ms):
+            if all(map(is_ready, self.world.nodes.values())):
+                return True
+            self._round()
+        return False
 
     def _wipe(self) -> None:
         for node in self._some(3):
@@ -259,11 +320,16 @@ class Run:
         self._later(self._duration() + 5_000, partial(setattr, world, "wrong_addresses", None))
 
     def _stranger(self) -> None:
-        if self.world.stranger is None and self.world.is_in(State.DONE):
-            self.world.add_stranger()
-            self._pass(11_000)
-            self.world.stop(self.world.stranger or self.world.nodes[0])
-            self.world.stranger = None
+        world, address = self.world, NOWHERE
+        if not world.is_in(State.DONE):
+            return
+        for node in [each for each in self._some(1) if each.myself.slots]:
+            self._take_down(node, 11_000)
+            world.checks.fault_at, address = world.now, node.myself.address
+        stranger = world.add_stranger(address)
+        self._pass(11_000)
+        world.stop(stranger)
+        world.stranger = None
 
     def _declare(self) -> None:
         world = self.world
@@ -276,6 +342,7 @@ class Run:
     def _shape_change(self) -> None:
         world = self.world
         self._shape = draw_shape(self._rng)
+        self._has_had_replicas &= self._shape.replicas > 0
         self._declare()
         for number in range(len(world.nodes), self._shape.size):
             start = partial(self._start, world.create(number))

@@ -11,6 +11,8 @@ from .....slots.shape import Shape
 
 FAULTS: Final = {
     "restart": "a node crashes or stops, and returns with its disk, often at a new address",
+    "stop": "a primary gets SIGTERM while one of its replicas is stopping",
+    "rolling": "each node is stopped as soon as all are ready; with replicas, it may lose its disk",
     "wipe": "nodes lose their disks, and new ones take their names",
     "successor": "a primary goes down, and its successor loses its disk",
     "all": "all nodes return at new addresses, some of them without their disks",
@@ -18,7 +20,7 @@ FAULTS: Final = {
     "partition": "some nodes are cut off from the others",
     "outage": "faults last longer than cluster-replace-after",
     "dns": "the name has no addresses, old ones, or only some",
-    "stranger": "the name has the address of a node of another cluster",
+    "stranger": "a node of another cluster has an address of the name, or that of a dead primary",
     "shape": "the shape changes, nodes are added, and spares are removed",
     "person": "a client moves slots",
     "version": "half of the nodes plan differently, until one has been replaced",
@@ -46,6 +48,8 @@ class Options:
     lists_all: bool
     #: If it is less than the number of nodes, they search as in a large cluster.
     probes_per_second: int
+    #: How long messages take to reach half of the nodes.
+    lag_ms: int
     #: A server ticks more often, and has more slots; these are for speed.
     round_ms: int = 500
     slot_count: int = 120
@@ -76,6 +80,7 @@ def draw(seed: int, node_count: int | None, fixed: Mapping[str, Any]) -> Options
         late_percent=rng.choice((0, 5, 20)),
         lists_all=rng.random() < 0.6,
         probes_per_second=rng.choice((4, 16, 16, 16)),
+        lag_ms=rng.choice((0, 0, 500)),
     )
     if node_count is not None:
         options = evolve(options, shape=Shape(node_count // 3, 2), spare_count=node_count % 3)
@@ -83,6 +88,7 @@ def draw(seed: int, node_count: int | None, fixed: Mapping[str, Any]) -> Options
         options = evolve(
             options,
             probes_per_second=16,
+            lag_ms=0,
             round_ms=TICK_MS,
             slot_count=16_384,
             slots_per_step=256,

@@ -116,6 +116,7 @@ class World:
             address = Address(f"10.0.0.{self._address_count}", 16_379)
         self.at[address] = node
         node.start(address)
+        node.lag_ms = self.rng.choice((0, self.options.lag_ms))
 
     def stop(self, node: Node, *, is_silent: bool = False) -> None:
         node.is_up = False
@@ -132,11 +133,14 @@ class World:
             if link.opener.side != link.acceptor.side:
                 link.opener.cut(link, self.timeout_ms // 2)
 
-    def add_stranger(self) -> None:
+    def add_stranger(self, address: Address) -> Node:
+        """At that address, or at a new one if it is empty."""
         node = self.stranger = Node(self, "s" * 40, "other-0", Place())
+        node.myself.address = address
         node.declaration = _STRANGERS
         self.by_id[node.node_id] = node
         self.start(node)
+        return node
 
     def true_addresses(self) -> list[Address]:
         nodes = [node for node in self.nodes.values() if node.is_up or self.options.lists_all]
@@ -154,7 +158,7 @@ class World:
 
     def run_round(self) -> None:
         self.now += self.options.round_ms
-        nodes = [node for node in self.nodes.values() if node.is_up]
+        nodes = [node for node in self.nodes.values() if node.is_up and not node.is_saving]
         self.rng.shuffle(nodes)
         is_counted = self.options.is_large and self.now % PING_MS == 0
         for node in nodes:
@@ -172,7 +176,7 @@ class World:
             other = self.at.get(address)
             if other is None or node.planner is not planner or not node.reaches(other):
                 continue
-            if not self.is_on_time():
+            if other.is_saving or not self.is_on_time():
                 self.probes.append(entry)
                 continue
             self.count(probe, 1)
@@ -186,6 +190,10 @@ class World:
         for node in self.nodes.values():
             if node.is_up and node.myself.slots and node.myself.slots == self.slots_of(node):
                 node.data |= node.myself.slots
+        for node in self.nodes.values():
+            if node.is_whole and not node.is_saving and (primary := node.maybe_primary()):
+                node.data = primary.data
+        self.checks.on_write()
 
     def slots_of(self, node: Node) -> SlotSet:
         """The slots of a node that no other has claimed with a greater epoch."""
@@ -199,6 +207,8 @@ class World:
         """Whether all nodes are up and linked, and agree on the shape and on such a state."""
         nodes = self.nodes.values()
         if not all(node.is_up and node.planner.plan.state in states for node in nodes):
+            return False
+        if any(node.is_saving for node in nodes):
             return False
         is_linked = all(
             len(node.outbound.keys() - node.lost_at.keys()) == len(nodes) - 1 for node in nodes

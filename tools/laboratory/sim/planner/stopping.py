@@ -1,0 +1,78 @@
+"""Readiness and the handover on SIGTERM, by the server's own decisions in `readiness`.
+
+Those of durable shards are made by `gossip/durable`, which has a simulator of its own.
+"""
+
+from typing import Final, NamedTuple
+
+from .....node.replication import readiness
+from .....node.replication.replica import LinkState
+from ..verdict import Violation
+from .node import Node
+
+#: The default of `shutdown-timeout`.
+_TIMEOUT_MS: Final = 10_000
+_PAUSE_MAX_MS: Final = 1_500
+#: What a replica can have acknowledged.
+_SOME_DATA, _ALL_DATA, _THE_QUESTION = range(3)
+
+
+def is_ready(node: Node) -> bool:
+    """GET /ready"""
+    if not node.is_up or node.is_saving:
+        return False
+    link_state, local = None, node.local()
+    if not node.is_primary:
+        link_state = LinkState.CONNECTED if node.is_whole else LinkState.SYNC
+        link_state = link_state if node.maybe_primary() else LinkState.CONNECT
+    owner_ids = [record.node_id for record in node.known.values() if record.slots]
+    heard_count = sum(each not in node.lost_at for each in owner_ids)
+    condition = readiness.Condition(
+        local.is_stopping,
+        local.is_loading,
+        link_state,
+        is_idle_spare=node.node_id in node.planner.plan.spare_ids,
+        is_replica_lacking=node.planner.plan.lacks_replica,
+        has_slots=node.myself.primary_id in owner_ids,
+        may_be_replaced=node.is_primary and 2 * heard_count <= len(owner_ids),
+    )
+    return readiness.maybe_unready(condition) is None
+
+
+class _Replica(NamedTuple):
+    node: Node
+    acked_offset: int
+
+
+class Handover:
+    """A node that has got SIGTERM. If it has slots, it pauses writes and asks its replicas."""
+
+    def __init__(self, node: Node, *, is_undisturbed: bool) -> None:
+        self._node = node
+        self._since = node.world.now
+        self._asked: Node | None = None
+        node.is_stopping = bool(self._replicas())
+        #: Whether there is no excuse for a long pause.
+        self._is_easy = is_undisturbed and any(is_ready(each.node) for each in self._replicas())
+
+    def _replicas(self) -> list[_Replica]:
+        def acked(node: Node) -> int:
+            return _SOME_DATA if not node.is_whole else _THE_QUESTION - node.is_saving
+
+        nodes = self._node.world.nodes.values()
+        return [_Replica(each, acked(each)) for each in nodes if each.maybe_primary() is self._node]
+
+    def is_over(self) -> bool:
+        """Call this after each round."""
+        node, replicas = self._node, self._replicas()
+        paused_ms = node.world.now - self._since
+        if not (node.is_up and node.myself.slots and replicas) or paused_ms >= _TIMEOUT_MS:
+            return True
+        if self._is_easy and paused_ms > _PAUSE_MAX_MS:
+            raise Violation("ready", f"{node.name} keeps writes paused beside a ready replica")
+        if self._asked not in [each.node for each in replicas]:
+            found = readiness.successors(replicas, _THE_QUESTION)
+            self._asked = found[0].node if found else None
+        if self._asked is not None and not self._asked.is_saving:
+            self._asked.stand()
+        return False
