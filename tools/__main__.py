@@ -51,6 +51,7 @@ _GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "restart": Subcommand(
             ".laboratory.control.cli", "crash a node and start it again", ("restart",)
         ),
+        "wipe": Subcommand(".laboratory.control.cli", "remove a node with its disk", ("wipe",)),
         "failover": Subcommand(
             ".laboratory.control.cli", "have a replica take over", ("failover",)
         ),

@@ -114,6 +114,8 @@ class Cluster:
         self.routing = Routing(kernel, self.core, self.view)
         #: Called with each event of the gossip core, before the packets that belong to it.
         self.on_event: Callable[[Event], None] | None = None
+        #: Called with the verb and the reason of each step that the planner is about to take.
+        self.on_step: Callable[[str, str], None] | None = None
         slots = ShardSlots(kernel.keyspace, self.routing.serve_only, self.trimmer.drop)
         self.shard = Shard(kernel, process, persistence, replication, slots, self)
         self.shard_members = ShardMembers(kernel, persistence, self.shard, self)

@@ -192,6 +192,8 @@ class NodeHost:
         (log.warning if verb in (Verb.TAKE_OVER, Verb.GIVE_UP) else log.notice)(f"Plan: {reason}.")
         self._last_step, self._failure = step, ""
         self.step_count += 1
+        if self._cluster.on_step is not None:
+            self._cluster.on_step(verb.value, reason)
         match verb:
             case Verb.FOLLOW:
                 self._ask(commands.Replicate(step.node_ids[0]))

@@ -5,6 +5,7 @@ import pytest
 from clustrio.tools.admin.board import Board, Row, sparkline
 from clustrio.tools.admin.keys import names_of
 from clustrio.tools.admin.screen import plain
+from clustrio.tools.observe.plans import NodePlan
 
 
 def row(number: int, *, primaries: int = 3, health: str = "ok") -> Row:
@@ -129,3 +130,21 @@ def test_bars_follow_the_values() -> None:
 )
 def test_bytes_of_a_terminal_are_keys(data: bytes, names: list[str]) -> None:
     assert list(names_of(data)) == names
+
+
+def test_a_plan_is_shown_whole_and_brings_its_keys() -> None:
+    view = board(can_act=True)
+    view.press("down")
+    assert [view.press("w"), view.press("+")] == [None, None]
+    assert not any("shard" in line or "zone" in line for line in view.lines(80, 24))
+    reason = "node-1 is silent, and node-4 has not been elected; start it again, or use a takeover"
+    view.plan = NodePlan("blocked", reason, 3, 1, warnings=("all copies are in one zone",))
+    view.update([{**row(number), "zone": "zone-a"} for number in range(1, 7)])
+    lines = [plain(line) for line in view.lines(80, 24)]
+    assert max(map(len, lines)) <= 80
+    assert "zone-a" in lines[1]
+    said = f"3 shards with 1 replica each; blocked: {reason} warning: all copies are in one zone"
+    assert said in " ".join(lines)
+    assert lines[-1].endswith("q quit")
+    assert view.press("w") == ("wipe", view.visible()[0])
+    assert view.press("-") == ("shape", {"shards": 2, "replicas": 1})

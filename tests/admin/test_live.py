@@ -41,7 +41,12 @@ def test_nodes_slots_and_top_tell_the_same_nodes(cluster: LocalCluster) -> None:
     for look in (first, second):
         assert sum(row["keys"] for row in look["nodes"] if row["role"] == "primary") == 100
         assert all(row["memory_bytes"] > 0 for row in look["nodes"])
-    assert "ops/s" in admin("top", place).must().out
+        # Only a cluster that runs itself has these.
+        assert "plan" not in look
+        assert "zone" not in look["nodes"][0]
+    head, *table, summary = admin("top", place).must().out.splitlines()
+    assert "ops/s" in head
+    assert (len(table), summary) == (6, "6 nodes, all slots served")
 
 
 def test_an_open_slot_and_a_lost_node_are_seen(cluster: LocalCluster) -> None:

@@ -205,3 +205,11 @@ def test_real_servers_are_asked_what_they_see(state: Path) -> None:
         assert list(dict.fromkeys(story)) == ["fault", "suspected", "failed", "elected", "slots"]
         cluster.heal(1)
         assert cluster.wait_for("role")["of"] == 4
+
+
+def test_only_a_cluster_that_runs_itself_is_wiped_or_reshaped(cluster: RemoteCluster) -> None:
+    with pytest.raises(LocalClusterError, match="up --join"):
+        cluster.wipe(1)
+    with pytest.raises(LocalClusterError, match="up --join"):
+        cluster.act("/shape", shards=4, replicas=1)
+    assert "plan" not in cluster.describe()

@@ -18,6 +18,7 @@ from clustrio.tools.laboratory.control.requests import (
     Order,
     Say,
     SendRequests,
+    SetShape,
     read_request_untrusted,
 )
 
@@ -56,6 +57,7 @@ def read(
             MoveSlots(1, 3, slots=SlotSet.of_ranges([(0, 9)])),
         ),
         ("POST", "/say", b'{"key": "k", "reply": "TRYAGAIN"}', Say("k", "TRYAGAIN")),
+        ("POST", "/shape", b'{"shards": 4, "replicas": 0}', SetShape(4, 0)),
         ("POST", "/requests", b'{"on": true}', SendRequests(is_on=True)),
     ],
 )
@@ -115,6 +117,8 @@ def test_all_our_names_and_our_own_origin_are_welcome(host: str) -> None:
         ("POST", "/slots/move", b'{"from": 1, "to": 2, "ranges": [[0, 16384]]}', 400),
         ("POST", "/slots/move", b'{"from": 1, "to": 2, "ranges": "0-9"}', 400),
         ("POST", "/requests", b'{"on": 1}', 400),
+        ("POST", "/shape", b'{"shards": 0, "replicas": 1}', 400),
+        ("POST", "/shape", b'{"shards": 3}', 400),
         ("POST", "/say", b'{"key": "k"}', 400),
         ("POST", "/say", b'{"key": "k", "reply": "OK\\r\\n+OK"}', 400),
     ],

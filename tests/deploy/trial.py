@@ -16,10 +16,11 @@ from clustrio.node.client.topology import Topology
 from clustrio.slots.address import Address
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.admin.connection import Access, Connection
-from clustrio.tools.admin.diagnosis import NodePlan, maybe_plan
+from clustrio.tools.admin.diagnosis import maybe_plan
 from clustrio.tools.admin.failures import AdminError
 from clustrio.tools.common.wire import Argument, Reply
 from clustrio.tools.dev.bench.restarts import Client
+from clustrio.tools.observe.plans import NodePlan
 
 from ..support.waiting import wait_for
 from .deployment import Deployment, Pod

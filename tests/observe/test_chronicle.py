@@ -2,6 +2,8 @@
 
 from clustrio.slots.slotset import SlotSet
 from clustrio.tools.observe.chronicle import Chronicle, Event, Fields, NewNode
+from clustrio.tools.observe.plans import NodePlan
+from clustrio.tools.observe.sentences import sentence
 
 THIRDS = ("0-5460", "5461-10922", "10923-16383")
 
@@ -110,3 +112,59 @@ def test_reports_of_strangers_and_of_unknown_kinds_are_ignored() -> None:
     assert not story.decided(0, "stranger", "VotesAsked", {"epoch": 1})
     assert not story.decided(0, "id1", "NoSuchEvent", {})
     assert not story.decided(0, "id1", "NodeSuspected", {"node_id": "stranger"})
+
+
+def test_a_failure_that_is_reported_late_ends_too() -> None:
+    story = cluster()
+    story.decided(0, "id5", "NodeFailed", {"node_id": "id1", "via": "MESSAGE"})
+    assert not story.decided(1, "id2", "NodeRecovered", {"node_id": "id1"})
+    assert short(story.decided(2, "id5", "NodeRecovered", {"node_id": "id1"}), "left") == [
+        ("cleared", 0)
+    ]
+
+
+def plan(state: str, shards: int = 3, version: int = 1) -> NodePlan:
+    return NodePlan(state, "node-1 is why", shards, 1, cluster_id="ours", version=version)
+
+
+def wiped(replicas: int) -> Chronicle:
+    """Node 1 has returned empty, while the former node 1 still has its slots."""
+    story = cluster(replicas)
+    story.plan = plan("done")
+    story.broken(0, 1, "wipe", "you", {})
+    assert short(story.emptied(1, 1, "new1")) == [("empty",)]
+    return story
+
+
+def test_an_empty_node_gets_its_number_when_the_former_one_has_no_slots() -> None:
+    story = wiped(1)
+    assert not story.decided(2, "new1", "BecameReplica", {"primary": "id2", "reason": "COMMAND"})
+    won = story.decided(3, "id4", "BecamePrimary", {"reason": "ELECTED", "former": "id1"})
+    assert short(won, "n", "of") == [("elected", 4), ("slots",), ("renewed", 1), ("role", 1, 2)]
+    assert (story.fault_of(1), story.unready) == (None, [1])
+    # What the others still say about the former node is not held against the new one.
+    assert not story.decided(4, "id2", "NodeFailed", {"node_id": "id1", "via": "QUORUM"})
+    step: Fields = {"verb": "forget", "reason": "node-2 forgets the former node-1"}
+    (event,) = story.decided(5, "id2", "StepTaken", step)
+    assert sentence(event) == "node 2 forgets the former node 1"
+
+
+def test_an_empty_node_takes_the_slots_of_the_former_one_if_no_copy_is_left() -> None:
+    story = wiped(0)
+    story.decided(2, "new1", "BecameReplica", {"primary": "id1", "reason": "COMMAND"})
+    taken = story.decided(2, "new1", "BecamePrimary", {"reason": "TAKEOVER", "former": "id1"})
+    assert short(taken) == [("renewed",)]
+    assert (story.fault_of(1), story.slots_of(1).text()) == (None, THIRDS[0])
+
+
+def test_a_node_that_lags_behind_does_not_bring_the_old_shape_back() -> None:
+    story = cluster()
+    story.plan = plan("done")
+    assert not story.planned(0, plan("done"))
+    grown = story.planned(1, plan("waiting", 4, version=2))
+    assert list(map(sentence, grown)) == ["the shape is now 4 shards with 1 replica each", ""]
+    assert not story.planned(2, plan("done"))
+    (blocked,) = story.planned(3, plan("blocked", 4, version=2))
+    assert sentence(blocked) == "the nodes wait for you: node 1 is why"
+    (done,) = story.planned(4, plan("done", 4, version=2))
+    assert sentence(done) == "the cluster is whole: 4 shards with 1 replica each"

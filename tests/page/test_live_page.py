@@ -106,6 +106,39 @@ def test_the_headline_follows_the_clients(browser: Browser) -> None:
     assert said == ["The keys are back, but replies are slow.", "All requests are answered again."]
 
 
+PLAN = {"shards": 1, "replicas": 0, "state": "done", "reason": "x", "spares": [], "warnings": []}
+#: The only copy of a shard is lost, in a cluster that runs itself.
+GIVEN_UP = [
+    {"what": "hello", "timeout": 2000, "slots": [[0, 16383, 1]], "plan": PLAN,
+     "nodes": [{"n": 1, "of": None}]},
+    {"what": "fault", "n": 1, "fault": "wipe"},
+    {"what": "plan", **PLAN, "state": "blocked", "was": "done", "reason": "<b> is silent"},
+    {"what": "step", "n": 1, "verb": "give-up", "text": "<b> takes the slots"},
+    {"what": "renewed", "n": 1},
+    {"what": "plan", **PLAN, "was": "blocked"},
+]  # fmt: skip
+
+
+def test_the_page_tells_what_the_nodes_wait_for_and_what_was_lost(browser: Browser) -> None:
+    assert browser.evaluate("document.querySelector('#plan').hidden")
+    assert not browser.texts("#tools [data-act='wipe'], .zone")
+    events = [{"t": number, "seq": number, **e} for number, e in enumerate(GIVEN_UP)]
+    *said, lines = browser.evaluate(
+        f"""(async () => {{
+          const [{{ fold, start }}, {{ headline }}] =
+            await Promise.all([import('/fold.js'), import('/headline.js')]);
+          const state = start();
+          const said = {json.dumps(events)}.map(event => (fold(state, event), headline(state, '')));
+          return [...said, state.tales[0].lines.map(line => line.text)];
+        }})()"""
+    )
+    assert said[2]["text"] == "Node 1 has lost its disk. All keys are unavailable."
+    assert said[2]["advice"] == "The nodes need your help: &#60;b&#62; is silent."
+    assert said[-1]["text"] == "The cluster is whole again, but keys were lost."
+    assert "&#60;b&#62; takes the slots." in lines
+    assert lines[-1] == "The cluster is whole: 1 shard with 0 replicas."
+
+
 def test_a_button_sends_requests_and_stops_them(browser: Browser) -> None:
     browser.wait("!document.querySelector('#send').hidden")
     browser.click("#send")

@@ -4,6 +4,7 @@ Owns the layout. Pure: rows, events and keys come in, lines go out, and what has
 node is returned. The columns that matter least are left out of a narrow terminal.
 """
 
+import textwrap
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
@@ -11,6 +12,7 @@ from typing import Final
 from attrs import define, field, frozen
 
 from ...slots.hashing import SLOT_COUNT
+from ..observe.plans import NodePlan, shape_text
 from .screen import Json, count, painted_cell, size
 
 Row = Mapping[str, Json]
@@ -37,6 +39,12 @@ _HELP: Final = (
     "?         this text",
     "q         quit",
 )
+#: For a cluster that runs itself.
+_PLAN_HELP: Final = (
+    "w         wipe the node: remove it with its disk; it returns empty",
+    "+, -      one shard more, or less",
+)
+_PLAN_COLOURS: Final = {"done": "green", "off": "dim", "working": "cyan", "blocked": "red"}
 
 
 @frozen
@@ -109,6 +117,7 @@ COLUMNS: Final = (
     Column("node", 2, _number("number")),
     Column("address", 0, _address, is_number=False),
     Column("state", 1, lambda row: str(row["health"]), is_number=False),
+    Column("zone", 4, lambda row: str(row.get("zone", "")), is_number=False),
     Column("slots", 3, _slots),
     # Of durable shards: members that have everything, on the node that holds the lease.
     Column("copies", 3, _copies),
@@ -154,6 +163,8 @@ class Board:
     notes: Sequence[str] = ()
     #: None until the first update.
     rows: Sequence[Row] | None = None
+    #: None unless the cluster runs itself.
+    plan: NodePlan | None = None
     #: The address of a node.
     selected: str = ""
     query: str = ""
@@ -187,7 +198,7 @@ class Board:
         ]
 
     def press(self, key: str) -> tuple[str, Row] | None:
-        """React to a key; returns the action and the node, if any."""
+        """React to a key; returns the action, if any, and its node or shape."""
         if self.is_typing:
             self._type(key)
             return None
@@ -204,7 +215,17 @@ class Board:
             self.is_over = True
         elif key in ACTIONS:
             return self._act(ACTIONS[key])
+        elif key == "w" and self.plan is not None:
+            return self._act("wipe")
+        elif key in ("+", "-") and self.plan is not None:
+            return self._reshape(self.plan, 1 if key == "+" else -1)
         return None
+
+    def _reshape(self, plan: NodePlan, more: int) -> tuple[str, Row] | None:
+        if not self.can_act or plan.shards is None:
+            self.message = "set the shape with 'clustrio cluster shape'"
+            return None
+        return "shape", {"shards": plan.shards + more, "replicas": plan.replicas}
 
     def _type(self, key: str) -> None:
         if key == "escape":
@@ -237,11 +258,13 @@ class Board:
 
     def lines(self, width: int, height: int) -> list[str]:
         rows = self.visible()
-        below = [*self.warnings(width), self._summary(width), self._footer(width)]
+        below = [*self.warnings(width), self._summary(width), *self._plan_lines(width)]
+        below.append(self._footer(width))
         if self.notes and height > _TALL:
             below.append(painted_cell(self._fitting_notes(width), "dim"))
         if self.shows_help:
-            below += ["", *(line[:width] for line in _HELP)]
+            texts = _HELP if self.plan is None else (*_HELP[:4], *_PLAN_HELP, *_HELP[4:])
+            below += ["", *(line[:width] for line in texts)]
         room = max(height - len(below) - 2, 1)
         shown_events = min(len(self.events), max(_EVENTS_MIN, room - len(rows) - 1))
         events = list(self.events)[-shown_events:] if shown_events and not self.shows_help else []
@@ -274,6 +297,21 @@ class Board:
             if len(longer) <= width:
                 text = longer
         return text
+
+    def _plan_lines(self, width: int) -> list[str]:
+        plan = self.plan
+        if plan is None:
+            return []
+        text = f"{shape_text(plan.as_json())}; {plan.state}: {plan.reason}"
+        text += f"; {count(len(plan.spare_ids), 'spare')}" if plan.spare_ids else ""
+        texts = [(text, _PLAN_COLOURS.get(plan.state, "yellow"))]
+        texts += [(f"warning: {each}", "yellow") for each in plan.warnings]
+        # What to do is at the end of a reason, so it must not be cut off.
+        return [
+            painted_cell(line, colour)
+            for text, colour in texts
+            for line in textwrap.wrap(text, max(width, 1), break_on_hyphens=False)
+        ]
 
     def warnings(self, width: int) -> list[str]:
         """What is wrong with durable shards, a line for each."""
@@ -308,6 +346,7 @@ class Board:
         if self.message:
             return painted_cell(self.message[:width], "yellow")
         keys = ["↑↓ select", "k kill", "p pause", "r restart"] if self.can_act else ["↑↓ select"]
+        keys += ["w wipe", "+- shards"] if self.can_act and self.plan is not None else []
         keys += [f"/ filter: {self.query}" if self.query else "/ filter", "? help", "q quit"]
         for gap in ("   ", "  ", " "):
             text = gap.join(keys)

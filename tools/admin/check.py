@@ -74,7 +74,7 @@ def _add_plan(cluster: Cluster, problems: list[Problem], advice: list[Problem]) 
     plan = maybe_plan(cluster.reachable[0].connection)
     if plan is None:
         return
-    if plan.state not in ("done", "off"):
+    if plan.is_pending:
         steps = "see how that goes on with: clustrio cluster shape --wait"
         problems.append(Problem("plan", f"{plan.state}: {plan.reason}", way_out=steps))
     steps = "spread the nodes over three zones or machines, and give each shard a replica"

@@ -7,7 +7,7 @@ out: that others notice a lost node is no finding of its own. Slots and keys are
 
 from collections.abc import Container, Iterable, Sequence
 from datetime import datetime
-from typing import Any, Final
+from typing import Final
 
 from attrs import field, frozen
 
@@ -15,6 +15,7 @@ from ...node.client.moves import MoveJob
 from ...slots.hashing import SLOT_COUNT
 from ...slots.plan_fix import NodeView, disagreements
 from ...slots.slotset import SlotSet
+from ..observe.plans import NodePlan, plan_of
 from .connection import Connection
 from .durable import DurableShard
 from .failures import AdminError
@@ -39,36 +40,11 @@ class Problem:
     way_out: str = ""
 
 
-@frozen
-class NodePlan:
-    """The reply to CLUSTER PLAN."""
-
-    state: str
-    reason: str
-    #: None if the cluster has no shape.
-    shards: int | None
-    replicas: int | None
-    spare_ids: tuple[str, ...]
-    warnings: tuple[str, ...]
-    #: The names of the nodes that are not safe to remove; None if the node cannot tell yet.
-    needed_names: tuple[str, ...] | None = None
-
-
 def maybe_plan(connection: Connection) -> NodePlan | None:
     """What a node plans; None if it runs without `cluster-join`."""
     if "cluster_plan_state" not in connection.info("cluster"):
         return None
-    items: list[Any] = connection.items("CLUSTER", "PLAN")
-    fields = dict(zip(map(bytes.decode, items[::2]), items[1::2], strict=True))
-    return NodePlan(
-        fields["state"].decode(),
-        fields["reason"].decode(),
-        fields["shards"],
-        fields["replicas"],
-        tuple(map(bytes.decode, fields["spares"])),
-        tuple(map(bytes.decode, fields["warnings"])),
-        None if fields.get("needed") is None else tuple(map(bytes.decode, fields["needed"])),
-    )
+    return plan_of(connection.items("CLUSTER", "PLAN"))
 
 
 def key_counts(node: Member, slots: Iterable[int]) -> dict[int, int]:

@@ -20,11 +20,12 @@ from typing import Final
 from ..local.errors import LocalClusterError
 from ..local.remote import RemoteCluster
 from ..observe.changes import Picture, events_between
+from ..observe.plans import NodePlan
 from ..observe.sentences import sentence
 from .board import Board, Row
 from .failures import AdminError
 from .keys import single_keys, wait_for_keys
-from .samples import Sample, look_at
+from .samples import Sample, look_at, plan_in
 from .screen import Json
 from .topology import Cluster
 from .watch import take_picture
@@ -93,16 +94,19 @@ class LiveView:
         while not self._end.is_set():
             began_s = time.monotonic()
             rows: list[Row] = []
+            plan = None
             with contextlib.suppress(AdminError):
                 self._cluster.refresh()
                 rows = self._with_faults(look_at(self._cluster, samples))
+                plan = plan_in(self._cluster, samples)
                 if self._control is None:
                     picture = self._compare(picture)
-            self._post(partial(self._take, rows))
+            self._post(partial(self._take, rows, plan))
             self._end.wait(max(self._interval_s - (time.monotonic() - began_s), 0.05))
 
-    def _take(self, rows: list[Row]) -> None:
+    def _take(self, rows: list[Row], plan: NodePlan | None) -> None:
         self._board.update(rows)
+        self._board.plan = plan
         self.looks += 1
 
     def _compare(self, before: Picture) -> Picture:
@@ -147,7 +151,10 @@ class LiveView:
         if verb == "pause" and row["health"] in ("paused", "slow", "cut off"):
             verb = "heal"
         try:
-            self._control.act(f"/nodes/{row['number']}/{verb}")
+            if verb == "shape":
+                self._control.act("/shape", **row)
+            else:
+                self._control.act(f"/nodes/{row['number']}/{verb}")
         except LocalClusterError as failure:
             text = str(failure)
             self._post(lambda: setattr(self._board, "message", text))

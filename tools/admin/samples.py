@@ -4,10 +4,12 @@ import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 
 from attrs import frozen
 
 from ..common.wire import OWN_COMMANDS
+from ..observe.plans import NodePlan, plan_of
 from .durable import DurableShard, SeenNode, durable_shards
 from .failures import AdminError
 from .screen import Json
@@ -143,8 +145,21 @@ def look_at(cluster: Cluster, samples: dict[str, Sample]) -> list[dict[str, Json
             samples[node.node_id] = sample
         else:
             row["health"] = "down"
+        last = samples.get(node.node_id)
+        if last is not None and "cluster_plan_state" in last.info:
+            row["zone"] = last.info.get("availability_zone", "")
         rows.append(row)
     return rows
+
+
+def plan_in(cluster: Cluster, samples: Mapping[str, Sample]) -> NodePlan | None:
+    """The plan of the first node that tells one; `samples` are those of `look_at`."""
+    for node in cluster.reachable:
+        sample = samples.get(node.node_id)
+        if sample is not None and "cluster_plan_state" in sample.info:
+            with suppress(AdminError):
+                return plan_of(node.connection.items("CLUSTER", "PLAN"))
+    return None
 
 
 def _figures(sample: Sample | None, before: Sample | None) -> dict[str, Json]:

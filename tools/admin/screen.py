@@ -11,6 +11,7 @@ import os
 import re
 import shutil
 import sys
+import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Final, TextIO
 
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
 Json = str | int | float | bool | None | Sequence["Json"] | Mapping[str, "Json"]
 #: The width of tables in a pipe.
 _PIPE_COLUMNS: Final = 250
+_AWAITED_S: Final = 3.0
 _COLOUR_CODES: Final = re.compile(r"\033\[[0-9;]*m")
 _COLOURS: Final = {
     "red": "31",
@@ -55,7 +57,8 @@ class Screen:
         self.program = program
         self.is_json = is_json
         self._is_quiet = is_quiet
-        self._is_waiting = False
+        #: The last reason to wait that was printed, and when.
+        self._awaited = "", 0.0
 
     def say(self, text: str = "", style: str = "") -> None:
         """Print a line of the result, except with `--json`."""
@@ -69,14 +72,17 @@ class Screen:
 
     def waiting(self, text: str) -> None:
         """Show what the command is waiting for, in a line that the next call overwrites; "" removes
-        it. Without a terminal, only the first reason is printed.
+        it. Without a terminal, the first reason is printed, and a new one every few seconds.
         """
         if self._is_quiet:
             return
         if not sys.stderr.isatty():
-            if text and not self._is_waiting:
+            last, at_s = self._awaited
+            if not text:
+                self._awaited = "", 0.0
+            elif not last or (text != last and time.monotonic() - at_s >= _AWAITED_S):
                 self.note(f"  waiting: {text}")
-            self._is_waiting = bool(text)
+                self._awaited = text, time.monotonic()
             return
         width = shutil.get_terminal_size().columns - 1
         shown = painted(f"  waiting: {text}"[:width], "dim", sys.stderr) if text else ""

@@ -14,11 +14,12 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final
 
+from ..observe.plans import NodePlan, shape_text
 from .connection import Connection
-from .diagnosis import NodePlan, maybe_plan
+from .diagnosis import maybe_plan
 from .failures import AdminError, ReplyError, UnreachableError, UsageError
 from .options import access_of, add_address, add_timeout, natural, seed_address, whole
-from .screen import Json, Report, Screen, count
+from .screen import Report, Screen, count
 
 _POLL_S: Final = 0.2
 #: A node may be blocked for a moment, until it has heard from the others.
@@ -52,8 +53,8 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
         plan = ask(partial(_declare, options))
         if waits:
             plan = _wait(partial(ask, _plan), is_over, screen, options.timeout)
-    if plan.shards is not None and plan.replicas is not None:
-        screen.say(f"{count(plan.shards, 'shard')} with {count(plan.replicas, 'replica')} each")
+    if plan.shards is not None:
+        screen.say(shape_text(plan.as_json()))
     screen.say(f"{plan.state}: {plan.reason}", _STYLES.get(plan.state, ""))
     if plan.spare_ids:
         screen.say(f"  {count(len(plan.spare_ids), 'spare')}: empty, and safe to remove")
@@ -61,15 +62,7 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
         screen.say(f"  not safe to remove: {', '.join(others)}", "red")
     for text in plan.warnings:
         screen.say(f"  warning: {text}", "yellow")
-    fields: dict[str, Json] = {
-        "shards": plan.shards,
-        "replicas": plan.replicas,
-        "state": plan.state,
-        "reason": plan.reason,
-        "spares": plan.spare_ids,
-        "needed": plan.needed_names,
-        "warnings": plan.warnings,
-    }
+    fields = plan.as_json() | {"needed": plan.needed_names}
     return Report(is_over(plan) if waits else plan.state != "blocked", fields)
 
 

@@ -12,7 +12,7 @@ from typing import Final
 
 from .board import Board
 from .options import add_address, open_cluster, positive, whole
-from .samples import Sample, look_at
+from .samples import Sample, look_at, plan_in
 from .screen import Report, Screen, plain
 
 _PATIENCE_S: Final = 1.0
@@ -41,12 +41,13 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
         limit = options.count or (1 if not screen.is_json else None)
         for look in itertools.count(1):
             rows = look_at(cluster, samples)
+            plan = plan_in(cluster, samples)
             if screen.is_json:
-                screen.line({"command": "top", "ok": True, "error": None, "nodes": rows})
+                more = {} if plan is None else {"plan": plan.as_json()}
+                screen.line({"command": "top", "ok": True, "error": None, "nodes": rows, **more})
             else:
-                board = Board(rows=rows)
-                height = len(rows) + len(board.warnings(_PIPE_COLUMNS)) + 2
-                for line in board.lines(_PIPE_COLUMNS, height):
+                # The last line lists the keys.
+                for line in Board(rows=rows, plan=plan).lines(_PIPE_COLUMNS, sys.maxsize)[:-1]:
                     screen.say(plain(line).rstrip())
             if look == limit:
                 break

@@ -59,6 +59,7 @@ _SAME: Final = {
     "vote": "vote",
     "asks": "election",
     "slots": "moved",
+    "step": "moved",
 }
 
 

@@ -8,11 +8,14 @@ import threading
 import time
 from collections import Counter
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 from attrs import frozen
 
 from ...node.client.nodes import fields_of
+from ..admin.diagnosis import maybe_plan
+from ..admin.failures import AdminError
 from ..admin.hotkeys import sampled_keys
 from ..admin.samples import Sample
 from ..admin.scanning import Leaders
@@ -63,6 +66,7 @@ class Activity:
         self._before: dict[Node, _Look] = {}
         #: When each slow log was read, and its entries; None if the node refuses it.
         self._slow: dict[Node, tuple[float, list[_Slow] | None]] = {}
+        self._zones: dict[Node, str] = {}
         self._first_keys: dict[bytes, int] = {}
         #: The keys that were hot or slow; they are often too large and too rare for a sample.
         self.notable_keys: list[bytes] = []
@@ -78,6 +82,7 @@ class Activity:
             hot, hot_keys = _hot(looks, rates)
             slow, slow_keys = self._slowest(list(answered))
             self.notable_keys = hot_keys + slow_keys
+            plan = self._maybe_plan(list(answered)) if nodes.is_cluster else None
         samples = [look.sample for look in looks.values()]
         if answered and not looks:
             notes.append("The server refuses INFO, so nothing is known about its load.")
@@ -105,8 +110,27 @@ class Activity:
             "hot": hot,
             "slow": slow,
             "misses": _misses(samples, requests["#evicted"] if rates else None),
+            "plan": plan,
             "notes": notes,
         }
+
+    def _maybe_plan(self, nodes: Sequence[Node]) -> Json:
+        """The plan of a cluster that runs itself, with the numbers of the nodes in each zone."""
+        # A node that has just lost its disk knows least.
+        for asked in sorted(nodes, key=lambda node: not node.slots)[:1]:
+            # The user may lack the right, and a node that has just died is named the next time.
+            with suppress(AdminError):
+                if (plan := maybe_plan(asked)) is not None:
+                    return {**plan.as_json(), "zones": self._zones_of(nodes)}
+        return None
+
+    def _zones_of(self, nodes: Sequence[Node]) -> Json:
+        self._zones = {
+            node: self._zones.get(node) or node.info("server").get("availability_zone", "")
+            for node in nodes
+        }
+        names = sorted(set(self._zones.values()) - {""})
+        return {name: [it.ordinal for it in nodes if self._zones[it] == name] for name in names}
 
     def _ask(self, node: Node) -> _Look | None:
         if time.monotonic() > self._slow.get(node, (0, None))[0] + _SLOW_PERIOD_S:

@@ -24,6 +24,7 @@ from ..admin.options import access_of, add_connection, add_output, seed_address,
 from ..admin.screen import Json, Report, Screen, count, size
 from ..common.parsing import Parser
 from ..common.web import DATA_PATH, WebPort, json_body, open_if_seen, page_file
+from ..observe.plans import shape_text
 from .keys import search
 from .names import bytes_of
 from .values import read_key
@@ -195,4 +196,7 @@ def _overview_lines(found: Mapping[str, Any]) -> Iterator[str]:
     for multiple, ratio in misses["curve"] or ():
         mark = "  now" if multiple == 1 else ""
         yield f"{ratio:>6.1%} {size(multiple * misses['curve_bytes']):>8}{mark}"
+    if plan := found["plan"]:
+        yield f"shape: {shape_text(plan)}; {plan['state']}: {plan['reason']}"
+        yield from (f"  warning: {text}" for text in plan["warnings"])
     yield from found["notes"]

@@ -15,7 +15,7 @@ from typing import Final, TypeVar
 import hiredis
 
 from ...node.client.channel import Command
-from ...node.client.nodes import Line, own_line
+from ...node.client.nodes import Line, fields_of, own_line
 from ...slots.address import Address
 from ...slots.hashing import key_slot
 from ...slots.slotset import SlotSet
@@ -32,7 +32,13 @@ _REST_FACTOR: Final = 20
 _REST_MAX_S: Final = 1.0
 #: The first batches have shorter rests, because the first picture needs some thousand keys.
 _FIRST_BATCHES: Final = 60
-_FIRST_REST_FACTOR: Final = 1
+_SHORT_REST_FACTOR: Final = 1
+#: So have those of an idle node. How often it is asked whether it still is one, and how many
+#: commands of others it may have had meanwhile, such as those of its replicas.
+_IDLE_CHECK_S: Final = 0.1
+_IDLE_COMMANDS_MAX: Final = 3
+#: A node that others have used is not asked again for this long.
+_BUSY_S: Final = 2.0
 _LEFT_ALONE_S: Final = 2.0
 _TOPOLOGY_FRESH_S: Final = 2.0
 _REDIRECTS_MAX: Final = 4
@@ -84,6 +90,8 @@ class Node(Connection):
         self.lock = threading.RLock()
         self._budget = threading.Lock()
         self._batch_count = 0
+        self._is_idle, self._checked_at_s = False, 0.0
+        self._foreign_count: int | None = None
         self._worked_s = deque[float](maxlen=5)
         self._retry_at_s = self._rested_at_s = self._round_trip_s = 0.0
 
@@ -114,9 +122,26 @@ class Node(Connection):
             # A single slow batch says more about this machine than about the node.
             worked_s = sorted(self._worked_s)[len(self._worked_s) // 2]
             self._batch_count += 1
-            factor = _REST_FACTOR if self._batch_count > _FIRST_BATCHES else _FIRST_REST_FACTOR
+            is_short = self._check_idle(ended_s) or self._batch_count <= _FIRST_BATCHES
+            factor = _SHORT_REST_FACTOR if is_short else _REST_FACTOR
             self._rested_at_s = ended_s + min(factor * worked_s, _REST_MAX_S)
             return found
+
+    def _check_idle(self, now_s: float) -> bool:
+        """Whether the node has had hardly any commands but ours, so that none has to wait."""
+        passed_s = now_s - self._checked_at_s
+        is_busy = not self._is_idle and self._batch_count > _FIRST_BATCHES
+        if passed_s < (_BUSY_S if is_busy else _IDLE_CHECK_S):
+            return self._is_idle
+        with self.lock:
+            (reply,) = self.replies([("INFO", "stats")])
+            total = fields_of(word_of(reply)).get("total_commands_processed", "")
+            count = int(total) - self.sent.total() if total.isdecimal() else None
+        before, self._foreign_count, self._checked_at_s = self._foreign_count, count, now_s
+        # The count falls if the node refuses some of our commands, and then tells nothing.
+        most = _IDLE_COMMANDS_MAX * max(1, passed_s)
+        self._is_idle = count is not None and before is not None and abs(count - before) <= most
+        return self._is_idle
 
     def _connect(self) -> Wire:
         # A request may still be under way when the view ends.

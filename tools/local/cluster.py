@@ -15,6 +15,7 @@ import atexit
 import contextlib
 import os
 import random
+import shutil
 import threading
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -29,7 +30,7 @@ from ...slots.slotset import SlotSet
 from ..observe.reports import ReportSocket
 from .engine import Command, Engine, Launch, command_words, commands_of
 from .errors import LocalClusterError, NodeStartError, PortInUseError
-from .folders import ClusterFolder
+from .folders import ClusterFolder, delete_data
 from .kept import continued, record_shape, refuse_running, shape_of, shape_to_continue
 from .machine import slowness
 from .migration import count_keys, live_id, move_keys, move_whole
@@ -44,6 +45,7 @@ from .shape import (
     NodePlan,
     Ports,
     added_plan,
+    join_options,
     node_options,
     plan_nodes,
     with_place,
@@ -55,6 +57,7 @@ from .views import (
     described,
     is_as_planned,
     missing_for_service,
+    missing_for_shape,
     missing_for_start,
     take_snapshot,
     view_of,
@@ -86,7 +89,7 @@ class LocalCluster:
     began_s = 0.0
     #: Descriptions of all changes to the cluster, with their times on the monotonic clock.
     done: list[tuple[float, str]]
-    _scripted = False
+    _scripted = _has_shrunk = False
 
     def __init__(
         self,
@@ -97,6 +100,7 @@ class LocalCluster:
         server: Command | Mapping[int, Command] | None = None,
         mix: bool = False,
         formed: bool = True,
+        join: bool = False,
         port: int | None = None,
         folder: str | os.PathLike[str] | None = None,
         fresh: bool = False,
@@ -118,7 +122,8 @@ class LocalCluster:
         node_timeout_ms: more on a busy machine, like all time limits.
         server: what to run instead of Clustrio: a command, or those of some nodes, by number.
         mix: run it only for every other node.
-        formed: if not, each node knows only itself, and has no slots.
+        formed: if not, each node knows only itself, and has no slots; with `join`, not for long.
+        join: the nodes run the cluster themselves (`cluster-join`), in three zones.
         port: the first port; by default, free ports are used.
         folder: keeps the data, and continues the cluster that it contains; `fresh` deletes that.
         relayed: links can be cut and slowed; with `direct_clients`, only those between nodes.
@@ -132,16 +137,14 @@ class LocalCluster:
         self._shape = shape_of(primaries, replicas)
         self._server, self._mix = server, mix
         commands_of(server, self._shape.node_count, self.primaries, mix=mix)
-        # Threads take turns, which is too slow if each turn has to be waited for.
-        self.mode = mode or (PROCESSES if server is not None or slowness() > 1 else THREADS)
-        if self.mode not in (THREADS, PROCESSES):
-            raise LocalClusterError(f"mode is {THREADS!r} or {PROCESSES!r}, not {mode!r}")
-        if self.mode == THREADS and server is not None:
-            raise LocalClusterError("another server cannot run in a thread: use mode='processes'")
+        self.mode = _mode_for(mode, server)
+        if join and server is not None:
+            raise LocalClusterError("other servers have no cluster-join: leave out join or server")
         self.seed = random.SystemRandom().getrandbits(32) if seed is None else seed
         self._wanted_timeout_ms = self.node_timeout_ms = node_timeout_ms
         self.nodes: list[Node] = []
         self._is_formed, self._port = formed, port
+        self.runs_itself = join
         self._wanted_folder, self._is_fresh = None if folder is None else Path(folder), fresh
         self._relayed, self._serves_directly = relayed, direct_clients or not relayed
         self._wants_reports = reports
@@ -185,7 +188,8 @@ class LocalCluster:
             )
             self._stack.callback(ports.close)
             commands = commands_of(self._server, count, self.primaries, mix=self._mix)
-            primaries = self.primaries if self._is_formed else 0
+            self._has_shrunk = self._shape.added < 0
+            primaries = self.primaries if self._is_formed and not self._has_shrunk else 0
             self._plans = plan_nodes(
                 primaries, self.replicas, ports.nodes, path, commands, self.seed
             )
@@ -240,7 +244,19 @@ class LocalCluster:
         self.node_timeout_ms = max(self.node_timeout_ms, patient_ms)
         self._launch(self.nodes, is_fresh=is_fresh)
         self.wait_for_start(is_fresh=is_fresh)
+        if self.runs_itself and is_fresh:
+            if self._is_formed:
+                # A node refuses this until its planner has run once.
+                shape = "CLUSTER", "SHAPE", self.primaries, self.replicas
+                self.wait_for(lambda: self.nodes[0].call(*shape), "the shape is set")
+            self.wait_for_shape(self._start_timeout_s)
         self.began_s = time.monotonic()
+
+    def _directives(self, node: Node) -> list[tuple[str, str]]:
+        own = [*self._options, *with_place(self._options_of(node))]
+        if not self.runs_itself:
+            return own
+        return join_options(node.plan, self._plans, self.primaries, self.replicas) + own
 
     def _launch(self, nodes: Sequence[Node], *, is_fresh: bool) -> None:
         self._starts += 1
@@ -250,7 +266,7 @@ class LocalCluster:
                 node_options(
                     plan,
                     self.node_timeout_ms,
-                    (*self._options, *with_place(self._options_of(node))),
+                    self._directives(node),
                     keeps_data=not self.folder.is_ours,
                     presets=self._presets,
                 ),
@@ -347,6 +363,10 @@ class LocalCluster:
                 f"there is no node {node!r}: the nodes are 1 to {len(self.nodes)}"
             )
         return self.nodes[node - 1]
+
+    def zone_of(self, node: Node | int) -> str:
+        """The `availability-zone` that a node is started with; empty if it has none."""
+        return dict(self._directives(self.node(node))).get("availability-zone", "")
 
     @property
     def url(self) -> str:
@@ -447,6 +467,15 @@ class LocalCluster:
             "the cluster serves", lambda: missing_for_service(self.nodes), self.nodes, timeout_s
         )
 
+    def wait_for_shape(self, timeout_s: float = 30.0) -> float:
+        """With `join`: wait until all nodes know each other, and have nothing left to repair."""
+        return wait_until(
+            "the cluster has its shape",
+            lambda: missing_for_shape(self.nodes),
+            self.nodes,
+            timeout_s,
+        )
+
     def wait_for_failover(self, lost: Node | int, timeout_s: float = 30.0) -> float:
         """Wait until other nodes serve the slots of a node that was killed, paused or cut off."""
         lost = self.node(lost)
@@ -465,27 +494,49 @@ class LocalCluster:
         return wait_until(f"failover of {lost}", missing, self.nodes, timeout_s)
 
     def add_node(self) -> Node:
-        """Start another node and introduce it to the others; it has no slots and no data yet."""
+        """Start another node, without slots and data, and introduce it to the others.
+
+        With `join`, this returns at once, and the node finds them by itself.
+        """
         self._is_altered = True
-        index, ports = len(self._plans), self._next_ports()
-        command = self._plans[0].command
-        plan = added_plan(index, ports, self.folder.path, command, self.seed)
+        plan = self._blank_plan(len(self._plans), self._next_ports(), self._plans[0].command)
         self._plans.append(plan)
-        if self._relay is not None:
-            self._relay.add(plan)
-        write_nodes_conf([plan], is_formed=False)
         node = Node(plan, self.engine, self)
         self.nodes.append(node)
         self._launch([node], is_fresh=False)
-        self._first_up().call(
-            "CLUSTER", "MEET", HOST, ports.announced_port, ports.announced_bus_port
-        )
-        self.wait_for(lambda: self._knows_all(node), f"all know {node}")
-        self._shape = evolve(self._shape, added=self._shape.added + 1)
-        record_shape(self.folder.path, self._shape)
+        if not self.runs_itself:
+            bus_port = plan.ports.announced_bus_port
+            self._first_up().call("CLUSTER", "MEET", HOST, node.port, bus_port)
+            self.wait_for(lambda: self._knows_all(node), f"all know {node}")
+        self._count_added(1)
         return node
 
+    def remove_node(self) -> None:
+        """With `join`: stop the last node, and delete its files. The others forget it."""
+        if not self.runs_itself:
+            raise LocalClusterError("only a cluster with join=True forgets a node by itself")
+        node = self.stop(len(self.nodes))
+        del self.nodes[-1], self._plans[-1]
+        shutil.rmtree(node.folder)
+        self._count_added(-1)
+
+    def _count_added(self, count: int) -> None:
+        self._shape = evolve(self._shape, added=self._shape.added + count)
+        self._has_shrunk |= self._shape.added < 0
+        record_shape(self.folder.path, self._shape)
+
+    def _blank_plan(self, index: int, ports: Ports, command: tuple[str, ...] | None) -> NodePlan:
+        """Prepare a node that knows only itself, with an id that no node has had."""
+        seed = f"{self.seed} {self._starts} {[plan.node_id for plan in self._plans]}"
+        plan = added_plan(index, ports, self.folder.path, command, seed)
+        if self._relay is not None:
+            self._relay.add(plan)
+        write_nodes_conf([plan], is_formed=False)
+        return plan
+
     def _next_ports(self) -> Ports:
+        if len(self._plans) < len(self._ports.nodes):
+            return self._ports.nodes[len(self._plans)]
         if self._port is not None:
             with contextlib.suppress(PortInUseError):
                 return self._ports.add(self._port + len(self._plans))
@@ -541,6 +592,19 @@ class LocalCluster:
 
             wait_until(f"{node} answers", missing, [node], self._start_timeout_s)
         return node
+
+    def wipe(self, node: Node | int, *, wait: bool = True) -> Node:
+        """Kill a node, delete its data, and start it again: a new node at the same address.
+
+        With `join`, it has the same name, and the nodes find it a place. Otherwise it stays alone.
+        """
+        node = self.kill(node)
+        self._altered(f"node {node.number} lost its disk")
+        delete_data(node.folder)
+        blank = self._blank_plan(node.index, node.plan.ports, node.plan.command)
+        # The rest of the plan is what `reset` returns to.
+        node.plan = self._plans[node.index] = evolve(node.plan, node_id=blank.node_id)
+        return self.restart(node, wait=wait)
 
     def pause(self, node: Node | int) -> Node:
         """Freeze a node (SIGSTOP): it does not answer, and no time passes for it."""
@@ -792,6 +856,8 @@ class LocalCluster:
         If only data has changed, this is a FLUSHALL on each primary. Otherwise the nodes are
         restarted with new files at the same ports.
         """
+        if self._has_shrunk:
+            raise LocalClusterError("some of the first nodes were removed: start a new cluster")
         self.heal()
         self.free_disk()
         self.clear_scripts()
@@ -809,6 +875,16 @@ class LocalCluster:
         self._is_altered = False
         self.done.clear()
         self._start_all(is_fresh=True)
+
+
+def _mode_for(wanted: str | None, server: object) -> str:
+    # Threads take turns, which is too slow if each turn has to be waited for.
+    mode = wanted or (PROCESSES if server is not None or slowness() > 1 else THREADS)
+    if mode not in (THREADS, PROCESSES):
+        raise LocalClusterError(f"mode is {THREADS!r} or {PROCESSES!r}, not {wanted!r}")
+    if mode == THREADS and server is not None:
+        raise LocalClusterError("another server cannot run in a thread: use mode='processes'")
+    return mode
 
 
 def _checked(options: Mapping[str, str]) -> tuple[tuple[str, str], ...]:

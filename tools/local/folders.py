@@ -23,6 +23,15 @@ def node_folders(path: Path) -> list[Path]:
     return [each for each in path.glob("node-*") if each.name[5:].isdigit() and each.is_dir()]
 
 
+def delete_data(folder: Path) -> None:
+    """Delete all files of a node but its log, which people may be following."""
+    for each in folder.iterdir():
+        if each.is_dir():
+            shutil.rmtree(each)
+        elif each.name != LOG_FILE:
+            each.unlink()
+
+
 class ClusterFolder:
     """A folder that is removed after use, if it is temporary."""
 

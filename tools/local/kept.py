@@ -28,7 +28,7 @@ _START_ANEW: Final = "or start anew and delete its data: --fresh (in Python, fre
 
 @frozen
 class ClusterShape:
-    """The number of primaries, of replicas for each, and of nodes that were added later."""
+    """The number of primaries, of replicas for each, and of nodes added (or removed) later."""
 
     primaries: int
     replicas: int
@@ -41,7 +41,7 @@ class ClusterShape:
     def __str__(self) -> str:
         primaries = "1 primary" if self.primaries == 1 else f"{self.primaries} primaries"
         replicas = "1 replica" if self.replicas == 1 else f"{self.replicas} replicas"
-        added = f" and {self.added} more" if self.added else ""
+        added = f" ({self.node_count} nodes by now)" if self.added else ""
         return f"{primaries} with {replicas}{'' if self.primaries == 1 else ' each'}{added}"
 
 
@@ -115,8 +115,17 @@ def record_shape(folder: Path, shape: ClusterShape) -> None:
 
 def is_durable(folder: Path) -> bool:
     """Whether the cluster in a folder has durable shards, whose nodes start in no other mode."""
+    return _has_note(folder, b"durable-shard")
+
+
+def runs_itself(folder: Path) -> bool:
+    """Whether the nodes in a folder were started with `cluster-join`."""
+    return _has_note(folder, b"planner-declaration")
+
+
+def _has_note(folder: Path, name: bytes) -> bool:
     files = (each / NODES_FILE for each in node_folders(folder))
-    return any(file.exists() and b"durable-shard" in file.read_bytes() for file in files)
+    return any(file.exists() and name in file.read_bytes() for file in files)
 
 
 def refuse_running(folder: Path) -> None:

@@ -34,6 +34,8 @@ class NodeOperations(Protocol):
 
     def restart(self, node: "Node") -> "Node": ...
 
+    def wipe(self, node: "Node") -> "Node": ...
+
     def pause(self, node: "Node") -> "Node": ...
 
     def resume(self, node: "Node") -> "Node": ...
@@ -133,6 +135,11 @@ class Node:
     def restart(self) -> Self:
         """Start it again with the files that it left; kills it first if it is running."""
         self._cluster.restart(self)
+        return self
+
+    def wipe(self) -> Self:
+        """Kill it, delete its data, and start it again, with a new id."""
+        self._cluster.wipe(self)
         return self
 
     def pause(self) -> Self:

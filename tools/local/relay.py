@@ -111,7 +111,7 @@ class Relay:
     """A proxy in front of all nodes of a cluster."""
 
     def __init__(self, plans: Sequence[NodePlan], seed: int) -> None:
-        self._plans: list[NodePlan] = []
+        self._plans: dict[int, NodePlan] = {}
         self._index_of_id: dict[bytes, int] = {}
         self._index_of_port: dict[int, int] = {}
         for plan in plans:
@@ -132,11 +132,11 @@ class Relay:
             raise LocalClusterError(f"the relay did not start: {self._failure}")
 
     def add(self, plan: NodePlan) -> None:
-        """Add a node; its port opens when it starts."""
+        """Add a node, or replace the one with its index; its port opens when it starts."""
         self._index_of_id[plan.node_id.encode()] = plan.index
         for port in (plan.ports.port, plan.ports.announced_port):
             self._index_of_port[port] = plan.index
-        self._plans.append(plan)
+        self._plans[plan.index] = plan
 
     # --- for other threads ------------------------------------------------------------------
 

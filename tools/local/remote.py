@@ -80,6 +80,10 @@ class RemoteCluster:
         """End a node as a crash does, and start it again."""
         return self.act(f"/nodes/{node}/restart")
 
+    def wipe(self, node: int) -> int:
+        """Remove a node with its disk; it returns empty. Needs `clustrio up --join`."""
+        return self.act(f"/nodes/{node}/wipe")
+
     def failover(self, node: int) -> int:
         """Have a replica take over; of a primary, its first replica does."""
         return self.act(f"/nodes/{node}/failover")

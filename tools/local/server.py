@@ -140,7 +140,7 @@ class LocalServer(Server):
             serve_at_once(cluster.core.state, int(monotonic() * 1000))
         if reports and cluster is not None:
             self._reporter = Reporter(reports, cluster.core.node_id)
-            cluster.on_event = self._reporter.tell
+            cluster.on_event, cluster.on_step = self._reporter.tell, self._reporter.tell_step
 
     def advance(self, milliseconds: int) -> None:
         """Move the clock forward, and do at once what has become due."""

@@ -22,6 +22,7 @@ from .ports import Ports as Ports
 SLOT_COUNT: Final = 16_384
 NODES_FILE: Final = "nodes.conf"
 _ON_REFUSAL: Final = "cluster-suspect-on-refusal"
+_ZONES: Final = ("zone-a", "zone-b", "zone-c")
 
 
 #: Directives that differ from their defaults only to suit tests and experiments.
@@ -112,7 +113,7 @@ def plan_nodes(
 
 
 def added_plan(
-    index: int, ports: Ports, folder: Path, command: tuple[str, ...] | None, seed: int
+    index: int, ports: Ports, folder: Path, command: tuple[str, ...] | None, seed: int | str
 ) -> NodePlan:
     """An additional node: a primary without slots, which knows no others."""
     chance = random.Random(f"node {index} {seed}")
@@ -160,6 +161,23 @@ def _stored(plan: NodePlan, plans: Sequence[NodePlan], *, is_own: bool) -> Store
         slots=mask.to_bytes(SLOT_COUNT // 8, "little"),
         shard_id=plan.shard_id,
     )
+
+
+def join_options(
+    plan: NodePlan, plans: Sequence[NodePlan], shards: int, replicas: int
+) -> list[tuple[str, str]]:
+    """The directives of a node that runs the cluster together with the others."""
+    ports = (each.ports for each in plans)
+    seeds = [f"{HOST}:{each.announced_port}@{each.announced_bus_port}" for each in ports]
+    # Nodes 1 and 4 are the first shard of three, so each row of three begins one zone further.
+    zone = _ZONES[sum(divmod(plan.index, len(_ZONES))) % len(_ZONES)]
+    return [
+        ("cluster-join", " ".join(seeds)),
+        ("cluster-shards", str(shards)),
+        ("cluster-replicas", str(replicas)),
+        ("cluster-announce-human-nodename", plan.folder.name),
+        ("availability-zone", zone),
+    ]
 
 
 def with_place(options: Mapping[str, str]) -> Iterator[tuple[str, str]]:

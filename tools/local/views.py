@@ -150,6 +150,15 @@ def missing_for_start(nodes: Sequence[Node], snapshot: Snapshot) -> str:
     return ""
 
 
+def missing_for_shape(nodes: Sequence[Node]) -> str:
+    """The same; in addition, the planner of each node must have nothing left to do."""
+    for node in nodes:
+        info = node.info("cluster")
+        if info["cluster_plan_state"] != "done":
+            return f"{node} says: {info['cluster_plan_reason']}"
+    return missing_for_start(nodes, take_snapshot(nodes))
+
+
 def wait_until(
     what: str,
     complaint: Callable[[], object],

@@ -6,12 +6,15 @@ cluster and the simulator give the same events; of several nodes that report the
 counts; nodes are numbers from 1, in the order in which they were introduced.
 """
 
+import re
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from attrs import Factory, define, frozen
+from attrs import frozen
 
 from ...slots.slotset import SlotSet
+from .known_node import KnownNode
+from .plans import NodePlan
 
 Event = dict[str, object]
 #: The fields of an event of the gossip core.
@@ -29,34 +32,7 @@ class NewNode:
     address: str
     replica_of: int | None
     slots: SlotSet
-
-
-@define
-class _Node:
-    """The known state of a node."""
-
-    number: int
-    node_id: str
-    address: str
-    replica_of: int | None
-    slots: SlotSet
-    #: The node that has taken over from it; None once it knows that.
-    heir: int | None = None
-    epoch: int = 0
-    fault: str | None = None
-    silent_since: float | None = None
-    suspected_by: set[int] = Factory(set)
-    #: Whether the suspicion that is about to be reported comes from a refused connection.
-    was_refused: bool = False
-    is_failed: bool = False
-    is_copying: bool = False
-    has_stepped_down: bool = False
-    is_stuck: bool = False
-    has_told_losses: bool = False
-
-    @property
-    def answers(self) -> bool:
-        return self.fault in (None, "slow")
+    zone: str = ""
 
 
 class Chronicle:
@@ -64,17 +40,20 @@ class Chronicle:
 
     def __init__(self, members: Iterable[NewNode], timeout_ms: int) -> None:
         self.timeout_ms = timeout_ms
-        self._nodes: dict[int, _Node] = {}
+        self._nodes: dict[int, KnownNode] = {}
         self._numbers: dict[str, int] = {}
         self._won_epochs: dict[int, int] = {}
         #: Whether somebody wants to see test requests all the time.
         self.is_sending = False
+        #: None unless the cluster runs itself.
+        self.plan: NodePlan | None = None
         for member in members:
             self._add(member)
 
-    def _add(self, member: NewNode) -> _Node:
+    def _add(self, member: NewNode) -> KnownNode:
         number = len(self._nodes) + 1
-        node = _Node(number, member.node_id, member.address, member.replica_of, member.slots)
+        facts = member.node_id, member.address, member.replica_of, member.slots, member.zone
+        node = KnownNode(number, *facts)
         self._nodes[number] = node
         self._numbers[member.node_id] = number
         return node
@@ -88,6 +67,7 @@ class Chronicle:
             "what": "hello",
             "timeout": self.timeout_ms,
             "sending": self.is_sending,
+            **({} if self.plan is None else {"plan": self._plan_fields(self.plan)}),
             "nodes": [
                 {
                     "n": node.number,
@@ -97,6 +77,7 @@ class Chronicle:
                     "fault": node.fault,
                     "copying": node.is_copying,
                     "failed": node.is_failed,
+                    **({"zone": node.zone} if node.zone else {}),
                 }
                 for node in self._nodes.values()
             ],
@@ -133,6 +114,16 @@ class Chronicle:
         return self._nodes[number].heir is not None
 
     @property
+    def witnesses(self) -> list[int]:
+        """The nodes that can be asked about the cluster; first those that have seen the most."""
+        nodes = [node for node in self._nodes.values() if node.fault in (None, "wipe")]
+        nodes.sort(key=lambda node: (node.is_copying, not (node.slots or node.replica_of)))
+        return [node.number for node in sorted(nodes, key=lambda node: node.fault is not None)]
+
+    def fault_of(self, number: int) -> str | None:
+        return self._nodes[number].fault
+
+    @property
     def isolated(self) -> list[tuple[int, int]]:
         """Primaries that stopped serving while cut off, with their successors.
 
@@ -152,7 +143,7 @@ class Chronicle:
         """Running nodes without current data, which must be polled."""
         return [n.number for n in self._nodes.values() if n.is_copying and n.answers]
 
-    def _voters(self) -> list[_Node]:
+    def _voters(self) -> list[KnownNode]:
         return [node for node in self._nodes.values() if node.slots]
 
     def _needed(self) -> int:
@@ -185,7 +176,14 @@ class Chronicle:
         """A new node was started, which will receive this number of slots."""
         node = self._add(member)
         more = {"id": node.node_id, "addr": node.address, "total": total}
+        more |= {"zone": node.zone} if node.zone else {}
         return [_event(t, "joined", n=node.number, **more)]
+
+    def left(self, t: float) -> list[Event]:
+        """The last node was stopped for good."""
+        number, node = self._nodes.popitem()
+        del self._numbers[node.node_id]
+        return [_event(t, "left", n=number)]
 
     def moving(self, t: float, source: int, target: int, total: int) -> list[Event]:
         """A move of slots begins."""
@@ -226,20 +224,22 @@ class Chronicle:
 
     def decided(self, t: float, node_id: str, kind: str, fields: Fields) -> list[Event]:
         """A gossip core has reported an event of this class."""
-        number = self._numbers.get(node_id)
-        method = _METHODS.get(kind)
-        if number is None or method is None:
+        number, method = self._numbers.get(node_id), _METHODS.get(kind)
+        if method is None:
             return []
-        return method(self, t, self._nodes[number], fields)
+        if number is None:
+            return self._decided_anew(t, node_id, kind, fields)
+        events = method(self, t, self._nodes[number], fields)
+        return events + self._renew_all(t) if events else []
 
-    def _subject(self, fields: Fields, name: str = "node_id") -> _Node | None:
+    def _subject(self, fields: Fields, name: str = "node_id") -> KnownNode | None:
         return self._nodes.get(self._numbers.get(str(fields[name]), 0))
 
-    def _refuses(self, t: float, by: _Node, fields: Fields) -> list[Event]:
+    def _refuses(self, t: float, by: KnownNode, fields: Fields) -> list[Event]:
         by.was_refused = True
         return []
 
-    def _suspected(self, t: float, by: _Node, fields: Fields) -> list[Event]:
+    def _suspected(self, t: float, by: KnownNode, fields: Fields) -> list[Event]:
         node = self._subject(fields)
         was_refused, by.was_refused = by.was_refused, False
         if node is None or not by.slots or by.number in node.suspected_by or by.fault == "cut":
@@ -265,9 +265,12 @@ class Chronicle:
     def _size(self) -> int:
         return len(self._voters())
 
-    def _recovered(self, t: float, by: _Node, fields: Fields) -> list[Event]:
+    def _recovered(self, t: float, by: KnownNode, fields: Fields) -> list[Event]:
         node = self._subject(fields)
-        if node is None or by.number not in node.suspected_by:
+        if node is None:
+            return []
+        is_last = node.is_failed and not node.suspected_by and by.number == node.failed_by
+        if not (is_last or by.number in node.suspected_by):
             return []
         node.suspected_by.discard(by.number)
         if not node.suspected_by and node.fault is None:
@@ -275,18 +278,18 @@ class Chronicle:
         node.is_failed = node.is_failed and bool(node.suspected_by)
         return [_event(t, "cleared", n=node.number, by=by.number, left=len(node.suspected_by))]
 
-    def _failed(self, t: float, by: _Node, fields: Fields) -> list[Event]:
+    def _failed(self, t: float, by: KnownNode, fields: Fields) -> list[Event]:
         node = self._subject(fields)
         if node is None or node.is_failed:
             return []
-        node.is_failed = True
+        node.is_failed, node.failed_by = True, by.number
         needed, voters = self._needed(), self._size()
         events = [_event(t, "failed", n=node.number, by=by.number, needed=needed, voters=voters)]
         if node.slots and not self.copies_of(node.number):
             events.append(_event(t, "orphaned", n=node.number, slots=len(node.slots)))
         return events
 
-    def _health(self, t: float, node: _Node, fields: Fields) -> list[Event]:
+    def _health(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
         is_minority = not fields["is_ok"] and fields["reason"] == "MINORITY"
         has_changed = is_minority and not node.has_stepped_down
         node.has_stepped_down = is_minority
@@ -294,30 +297,30 @@ class Chronicle:
         has_served = node.slots or node.heir is not None
         return [_event(t, "stepped", n=node.number)] if has_changed and has_served else []
 
-    def _asked(self, t: float, node: _Node, fields: Fields) -> list[Event]:
+    def _asked(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
         if node.replica_of is None:
             return []
         more = {"place": node.replica_of, "epoch": fields["epoch"], "needed": self._needed()}
         return [_event(t, "asks", n=node.number, **more)]
 
-    def _voted(self, t: float, node: _Node, fields: Fields) -> list[Event]:
+    def _voted(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
         voter = self._subject(fields, "by")
         if voter is None:
             return []
         more = {"count": fields["count"], "needed": fields["needed"]}
         return [_event(t, "vote", by=voter.number, to=node.number, **more)]
 
-    def _refused(self, t: float, node: _Node, fields: Fields) -> list[Event]:
+    def _refused(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
         candidate = self._subject(fields, "to")
         if candidate is None or not node.slots:
             return []
         return [_event(t, "refused", by=node.number, to=candidate.number, why=fields["reason"])]
 
-    def _won(self, t: float, node: _Node, fields: Fields) -> list[Event]:
+    def _won(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
         self._won_epochs[node.number] = int(fields["epoch"] or 0)
         return []
 
-    def _promoted(self, t: float, node: _Node, fields: Fields) -> list[Event]:
+    def _promoted(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
         """A replica becomes a primary and takes over all slots of its old primary."""
         if node.replica_of is None:
             return []
@@ -333,15 +336,17 @@ class Chronicle:
         node.slots |= slots
         more = {"place": former.number, "epoch": epoch, "after": after}
         events = [_event(t, "elected", n=node.number, **more)]
+        if self.plan is not None and fields["reason"] == "TAKEOVER":
+            events[0]["unvoted"] = True
         if slots:
             events.append(_slots_event(t, former, node, slots, "elected"))
         return events
 
-    def _found_primary(self, t: float, node: _Node, fields: Fields) -> list[Event]:
+    def _found_primary(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
         """A node that doesn't report events was found to be a primary."""
         return self._promoted(t, node, {"reason": "ELECTED"})
 
-    def _demoted(self, t: float, node: _Node, fields: Fields) -> list[Event]:
+    def _demoted(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
         primary = self._subject(fields, "primary")
         if primary is None or primary.number == node.replica_of:
             return []
@@ -349,10 +354,10 @@ class Chronicle:
         node.replica_of, node.is_copying, node.heir = primary.number, True, None
         why = "replaced" if was_primary else "sibling"
         if fields["reason"] == "COMMAND":
-            why = "ordered"
+            why = "ordered" if self.plan is None else "planned"
         return [_event(t, "role", n=node.number, of=primary.number, why=why)]
 
-    def _taken(self, t: float, by: _Node, fields: Fields) -> list[Event]:
+    def _taken(self, t: float, by: KnownNode, fields: Fields) -> list[Event]:
         """A node has accepted new owners for these slots."""
         node = self._subject(fields)
         epoch = int(fields["config_epoch"] or 0)
@@ -366,6 +371,61 @@ class Chronicle:
         node.epoch = epoch
         slots = SlotSet.of_text(str(fields["slots"]))
         return events + self.own(t, node.number, slots | node.slots)
+
+    # --- a cluster that runs itself ---------------------------------------------------------
+
+    def planned(self, t: float, plan: NodePlan) -> list[Event]:
+        """A node has told its plan."""
+        old = self.plan or plan
+        if plan == self.plan or (plan.cluster_id == old.cluster_id and plan.version < old.version):
+            return []
+        self.plan = plan
+        event = _event(t, "plan", **self._plan_fields(plan), was=old.state)
+        if plan.shards is None or (plan.shards, plan.replicas) == (old.shards, old.replicas):
+            return [event]
+        return [_event(t, "shape", shards=plan.shards, replicas=plan.replicas), event]
+
+    def _plan_fields(self, plan: NodePlan) -> Event:
+        spares = [self._numbers[each] for each in plan.spare_ids if each in self._numbers]
+        texts = {"reason": _numbered(plan.reason), "warnings": [*map(_numbered, plan.warnings)]}
+        return plan.as_json() | texts | {"spares": sorted(spares)}
+
+    def _stepped(self, t: float, node: KnownNode, fields: Fields) -> list[Event]:
+        text = _numbered(str(fields["reason"]))
+        return [_event(t, "step", n=node.number, verb=fields["verb"], text=text)]
+
+    def emptied(self, t: float, number: int, node_id: str) -> list[Event]:
+        """A node has returned without its disk.
+
+        Its number stands for the former node as long as that has slots.
+        """
+        node = self._nodes[number]
+        node.next_id, node.next_role = node_id, None
+        return [_event(t, "empty", n=number), *self._renew_all(t)]
+
+    def _decided_anew(self, t: float, node_id: str, kind: str, fields: Fields) -> list[Event]:
+        node = next((each for each in self._nodes.values() if each.next_id == node_id), None)
+        if node is None:
+            return []
+        if kind == "BecamePrimary":
+            return self._renew(t, node) + self._promoted(t, self._nodes[node.number], fields)
+        if kind == "BecameReplica":
+            node.next_role = fields
+        return self._stepped(t, node, fields) if kind == "StepTaken" else []
+
+    def _renew_all(self, t: float) -> list[Event]:
+        due = [node for node in self._nodes.values() if node.next_id and not node.slots]
+        return [event for node in due for event in self._renew(t, node)]
+
+    def _renew(self, t: float, node: KnownNode) -> list[Event]:
+        """From now on, the number stands for the new node."""
+        assert node.next_id is not None
+        del self._numbers[node.node_id]
+        self._numbers[node.next_id] = node.number
+        new = KnownNode(node.number, node.next_id, node.address, None, node.slots, node.zone)
+        self._nodes[node.number] = new
+        events = [_event(t, "renewed", n=node.number, id=new.node_id)]
+        return events if node.next_role is None else events + self._demoted(t, new, node.next_role)
 
     # --- what nodes say when they are asked -------------------------------------------------
 
@@ -396,7 +456,14 @@ def _event(t: float, what: str, **fields: object) -> Event:
     return {"t": round(t, 1), "what": what, **fields}
 
 
-def _slots_event(t: float, source: _Node | None, target: _Node, slots: SlotSet, why: str) -> Event:
+def _numbered(text: str) -> str:
+    """Call the nodes as the rest of the story does."""
+    return re.sub(r"\bnode-(?=\d+\b)", "node ", text)
+
+
+def _slots_event(
+    t: float, source: KnownNode | None, target: KnownNode, slots: SlotSet, why: str
+) -> Event:
     fields = {"from": None if source is None else source.number, "to": target.number}
     return _event(t, "slots", **fields, ranges=list(map(list, slots.ranges())), why=why)
 
@@ -416,4 +483,5 @@ _METHODS: Final = {
     "FoundPrimary": Chronicle._found_primary,
     "BecameReplica": Chronicle._demoted,
     "SlotsTaken": Chronicle._taken,
+    "StepTaken": Chronicle._stepped,
 }

@@ -109,10 +109,18 @@ class Reporter:
         self._socket.setblocking(False)
 
     def tell(self, event: Event) -> None:
-        """Report an event, if it is relevant and the buffer has space."""
-        if not isinstance(event, REPORTED) or len(self._unsent) > _UNSENT_BYTES_MAX:
+        """Report an event, if it is relevant."""
+        if isinstance(event, REPORTED):
+            self._send(report_of(event, self._node_id, monotonic_ns() / 1e6))
+
+    def tell_step(self, verb: str, reason: str) -> None:
+        """Report a step of the planner."""
+        step = {"verb": verb, "reason": reason}
+        self._send(Decision(monotonic_ns() / 1e6, self._node_id, "StepTaken", step))
+
+    def _send(self, report: Decision) -> None:
+        if len(self._unsent) > _UNSENT_BYTES_MAX:
             return
-        report = report_of(event, self._node_id, monotonic_ns() / 1e6)
         words = [report.moment_ms, report.node_id, report.kind, report.fields]
         self._unsent += json.dumps(words).encode() + b"\n"
         try:

@@ -6,6 +6,8 @@ Owns the wording. Pure. Nodes are called by their numbers.
 from collections.abc import Callable, Mapping
 from typing import Final
 
+from .plans import shape_text
+
 Event = Mapping[str, object]
 
 _FAULTS: Final = {
@@ -13,12 +15,15 @@ _FAULTS: Final = {
     "pause": "node {n} was frozen",
     "cut": "node {n} was cut off from the others",
     "slow": "node {n} was slowed down",
+    "wipe": "node {n} was removed with its disk",
 }
 
 
 def _elected(event: Event) -> str:
     after = event["after"]
     passed = f" after {after / 1000:.1f} s" if isinstance(after, int | float) else ""
+    if event.get("unvoted"):
+        return f"node {event['n']} serves the slots of node {event['place']} now, without a vote"
     return f"node {event['n']} takes over from node {event['place']}{passed}"
 
 
@@ -35,12 +40,22 @@ def _slots(event: Event) -> str:
 def _role(event: Event) -> str:
     if event["of"] is None:
         return f"node {event['n']} is a primary now"
+    if event["why"] == "planned":
+        return f"node {event['n']} copies the data of node {event['of']}"
     return f"node {event['n']} follows node {event['of']} now"
 
 
 def _lost(event: Event) -> str:
     writes = "1 write" if event["writes"] == 1 else f"{event['writes']:,} writes"
     return f"node {event['n']} accepted {writes} that never reached node {event['to']}: lost"
+
+
+def _plan(event: Event) -> str:
+    """What passes by itself is left out; the steps have their own events."""
+    if event["state"] == "blocked":
+        return f"the nodes wait for you: {event['reason']}"
+    is_reached = event["state"] == "done" and event["was"] != "done"
+    return f"the cluster is whole: {shape_text(event)}" if is_reached else ""
 
 
 def _template(text: str) -> Callable[[Event], str]:
@@ -75,6 +90,11 @@ _SENTENCES: Final[Mapping[str, Callable[[Event], str]]] = {
     "slots": _slots,
     "role": _role,
     "lost": _lost,
+    "empty": _template("node {n} is back under its name, but empty"),
+    "step": _template("{text}"),
+    "shape": lambda event: f"the shape is now {shape_text(event)}",
+    "plan": _plan,
+    "left": _template("node {n} was a spare, and has been stopped"),
 }
 
 

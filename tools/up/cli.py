@@ -19,7 +19,7 @@ from typing import Final
 from ..common.parsing import Parser, own_command, reason
 from ..local.cluster import PROCESSES, LocalCluster
 from ..local.errors import LocalClusterError, PortInUseError
-from ..local.kept import is_durable
+from ..local.kept import is_durable, runs_itself
 from ..local.shape import HOST
 from ..local.state_files import (
     DEFAULT_NAME,
@@ -38,7 +38,15 @@ from .progress import Progress
 PORT_FIRST: Final = 7001
 _PORT_LAST: Final = 10_000
 _DURABLE: Final = {"cluster-durable": "yes", "appendonly": "yes"}
-_ONLY_FOR_CLUSTERS: Final = ("primaries", "replicas", "durable", "server", "node_timeout", "fresh")
+_ONLY_FOR_CLUSTERS: Final = (
+    "primaries",
+    "replicas",
+    "durable",
+    "join",
+    "server",
+    "node_timeout",
+    "fresh",
+)
 
 
 def make_parser() -> argparse.ArgumentParser:
@@ -59,6 +67,11 @@ def make_parser() -> argparse.ArgumentParser:
         "--durable",
         action="store_true",
         help="lose no acknowledged write in a failover (cluster-durable yes, with an AOF)",
+    )
+    add(
+        "--join",
+        action="store_true",
+        help="the nodes repair and resize the cluster themselves (cluster-join), in three zones",
     )
     add(
         "--port",
@@ -101,8 +114,9 @@ def _check(options: argparse.Namespace, parser: argparse.ArgumentParser) -> None
     for name in _ONLY_FOR_CLUSTERS if options.single else ():
         if getattr(options, name) != parser.get_default(name):
             parser.error(f"--{name.replace('_', '-')} is for clusters, not for --single")
-    if options.durable and options.server is not None:
-        parser.error("--durable needs Clustrio's own nodes, not --server")
+    for name in ("durable", "join"):
+        if getattr(options, name) and options.server is not None:
+            parser.error(f"--{name} needs Clustrio's own nodes, not --server")
     if options.mix and options.server is None:
         parser.error("--mix needs --server")
     if options.fresh and options.dir is None:
@@ -131,6 +145,7 @@ def _start(options: argparse.Namespace) -> LocalCluster:
                 mode=PROCESSES,
                 server=options.server,
                 mix=options.mix,
+                join=options.join,
                 port=port,
                 folder=options.dir,
                 fresh=options.fresh,
@@ -159,7 +174,9 @@ def main(arguments: Sequence[str]) -> int:
     parser = make_parser()
     options = parser.parse_args(arguments)
     _check(options, parser)
-    if options.dir is not None and not options.fresh and is_durable(Path(options.dir)):
+    is_continued = options.dir is not None and not options.fresh
+    options.join |= is_continued and runs_itself(Path(options.dir))
+    if is_continued and is_durable(Path(options.dir)):
         options.durable = True
     elif options.durable and options.primaries == 1 and options.replicas is None:
         # There is no other shard that could supply the third voter.
@@ -215,12 +232,15 @@ def _serve(options: argparse.Namespace, path: Path, be_ready: Callable[[], None]
     from ..laboratory.page.cli import show_page
     from .live import watch
 
+    def record() -> None:
+        write_state(path, _state_of(cluster, path.stem, os.getpid()))
+
     started_s = time.monotonic()
     with (
         closing(_start(options)) as cluster,
-        controlled(cluster, path.stem, host=options.bind) as control,
+        controlled(cluster, path.stem, host=options.bind, on_nodes=record) as control,
     ):
-        write_state(path, _state_of(cluster, path.stem, os.getpid()))
+        record()
         # The cluster lives on when the reader has closed the pipe.
         with contextlib.suppress(BrokenPipeError):
             _announce(cluster, path.stem, options, time.monotonic() - started_s)
@@ -249,6 +269,8 @@ def _announce(
         print(f"{len(cluster.nodes)} nodes are ready after {seconds:.1f} s at {ports}")
         suffix = "" if name == DEFAULT_NAME else f" --name {name}"
         steps = {f"cli{suffix and f' -p {first}'}": "talk to it", f"status{suffix}": "look at it"}
+        if options.join:
+            steps[f"wipe 1{suffix}"] = "remove a node with its disk; the others repair that"
         if options.detach:
             steps[f"down{suffix}"] = "stop it"
         for step, text in steps.items():

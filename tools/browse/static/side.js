@@ -2,7 +2,7 @@
 
 import { $, bar, dress, h, href, name, svg, update } from './dom.js';
 import { colour, dot, isCluster, known, nodeName } from './server.js';
-import { many, number, percent, rounded, short, size } from './words.js';
+import { capital, many, number, percent, rounded, short, size } from './words.js';
 
 // From here on, clients notice a command.
 const SLOW_MS = 100;
@@ -71,7 +71,21 @@ function tryPoint(indexOf) {
 $('curve').onpointermove = $('curve').onpointerdown = event => tryPoint((_, last) => Math.round((event.offsetX / $('curve').clientWidth) * last));
 $('curve').onkeydown = event => tryPoint(now => now + (event.key === 'ArrowRight') - (event.key === 'ArrowLeft'));
 
+const PLANS = { done: '', off: '', working: 'The nodes are at work.', waiting: 'The nodes are waiting.', 'needs-nodes': 'More nodes are needed.', blocked: 'The nodes need your help.' };
+
+// Only a cluster that runs itself has a plan.
+function showPlan(plan) {
+  $('planned').hidden = !plan;
+  if (!plan) return;
+  const { shards, replicas, state, reason, warnings, zones } = plan;
+  const shape = shards === null ? 'No shape is set.' : `${many(shards, 'shard')} with ${many(replicas, 'replica')}${shards > 1 ? ' each' : ''}.`;
+  update($('shape'), capital(shape), ' ', h(`span.${state === 'working' ? '' : 'signal'}`, PLANS[state] || (warnings.length > 0 && `${many(warnings.length, 'warning')}.`)));
+  update($('plan'), h('p', `The plan: ${reason}.`), warnings.map(text => h('p', h('span.signal', `Warning: ${text}.`))),
+    Object.entries(zones).map(([zone, numbers]) => h('p.row', h('span.cut', zone), h('span.dots', numbers.map(each => dot(each))))));
+}
+
 export function showSide() {
+  showPlan(known.activity.plan);
   showHot(known.activity.hot);
   showSlow(known.activity.slow);
   showMisses();

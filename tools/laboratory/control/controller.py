@@ -21,7 +21,8 @@ from ...local.cluster import LocalCluster
 from ...local.errors import LocalClusterError
 from ...local.node import Node
 from ...observe.chronicle import Chronicle, Event, NewNode
-from .requests import Action, AddNode, MoveSlots, NodeOrder, Say, SendRequests
+from ...observe.plans import NodePlan, plan_of
+from .requests import Action, AddNode, MoveSlots, NodeOrder, Say, SendRequests, SetShape
 
 #: How long a slow node runs between two pauses.
 _AWAKE_S: Final = 0.005
@@ -32,6 +33,9 @@ _STATES: Final[Mapping[str, str]] = {
     "cut": "cut off",
     "slow": "slowed down",
 }
+#: A shape gets no more nodes than this, so that a slip does not exhaust the machine.
+NODES_MAX: Final = 30
+_USE_JOIN: Final = "start it with 'clustrio up --join'"
 
 Tell = Callable[[Callable[[Chronicle, float], list[Event]]], int]
 
@@ -63,8 +67,15 @@ class Throttle:
 class Controller:
     """Changes a cluster on request."""
 
-    def __init__(self, cluster: LocalCluster, chronicle: Chronicle, tell: Tell) -> None:
-        """`tell` adds events to the story and returns the number of the last one."""
+    def __init__(
+        self, cluster: LocalCluster, chronicle: Chronicle, tell: Tell, on_nodes: Callable[[], None]
+    ) -> None:
+        """`tell` adds events to the story and returns the number of the last one. `on_nodes` is
+        called when a node was added or removed.
+        """
+        self._on_nodes = on_nodes
+        #: The size of the last shape whose nodes were all started or stopped.
+        self._size = None if chronicle.plan is None else _size_of(chronicle.plan)
         self._cluster = cluster
         self._chronicle = chronicle
         self._tell = tell
@@ -83,6 +94,8 @@ class Controller:
                         return self._move(action)
                     case AddNode():
                         return self._add(action)
+                    case SetShape():
+                        return self._set_shape(action)
                     case Say():
                         return self._say(action)
                     case SendRequests():
@@ -110,6 +123,11 @@ class Controller:
     def _to_node(self, order: NodeOrder) -> int:
         node, number = self._node(order.number), order.number
         fault = self._faults.get(number)
+        if order.verb == "wipe":
+            return self._wipe(node, fault)
+        if self._chronicle.fault_of(number) == "wipe":
+            text = f"node {number} is empty, and waits for a place"
+            raise RefusalError(409, text, "'clustrio cluster shape' says for what")
         match order.verb:
             case "heal":
                 if fault is None:
@@ -169,6 +187,18 @@ class Controller:
                     self._cluster.isolate(other)
             case "slow":
                 self._slow.pop(number).end()
+        return seq
+
+    def _wipe(self, node: Node, fault: str | None) -> int:
+        if not self._cluster.runs_itself:
+            raise RefusalError(409, "this cluster would not take an empty node back", _USE_JOIN)
+        number = node.number
+        if fault in ("cut", "slow"):
+            self._heal(node, number, fault)
+        self._faults.pop(number, None)
+        seq = self._tell(lambda chronicle, now: chronicle.broken(now, number, "wipe", "you", {}))
+        self._cluster.wipe(node, wait=False)
+        self._tell(lambda chronicle, now: chronicle.emptied(now, number, node.node_id))
         return seq
 
     def _fail_over(self, number: int) -> int:
@@ -239,9 +269,14 @@ class Controller:
 
     def _add(self, action: AddNode) -> int:
         primary = action.replica_of
+        if self._cluster.runs_itself:
+            if primary is not None:
+                raise RefusalError(409, "these nodes choose their places", "name no primary")
+            return self._start_blank()
         if primary is not None and self._chronicle.primary_of(self._node(primary).number):
             raise RefusalError(409, f"node {primary} is a replica itself", "name its primary")
         node = self._cluster.add_node()
+        self._on_nodes()
         member = NewNode(node.node_id, node.address, None, SlotSet())
         if primary is not None:
             seq = self._tell(lambda chronicle, now: chronicle.joined(now, member, 0))
@@ -252,6 +287,61 @@ class Controller:
         self._administer(["rebalance", node.address, "--use-empty-primaries", "--yes"])
         return seq
 
+    # --- a cluster that runs itself ---------------------------------------------------------
+
+    def _start_blank(self) -> int:
+        node = self._cluster.add_node()
+        self._on_nodes()
+        member = NewNode(node.node_id, node.address, None, SlotSet(), self._cluster.zone_of(node))
+        return self._tell(lambda chronicle, now: chronicle.joined(now, member, 0))
+
+    def _set_shape(self, action: SetShape) -> int:
+        if not self._cluster.runs_itself:
+            raise RefusalError(409, "this cluster keeps no shape", _USE_JOIN)
+        if (size := action.shards * (action.replicas + 1)) > self._most:
+            raise RefusalError(409, f"that takes {size} nodes", f"stay within {self._most}")
+        well = (node for node in self._cluster.nodes if not self._chronicle.fault_of(node.number))
+        node = next(well, None)
+        if node is None:
+            raise RefusalError(409, "no node answers", "bring one back with 'clustrio heal'")
+        node.call("CLUSTER", "SHAPE", action.shards, action.replicas)
+        plan = plan_of(node.items("CLUSTER", "PLAN"))
+        return self._tell(lambda chronicle, now: chronicle.planned(now, plan))
+
+    @property
+    def _most(self) -> int:
+        return max(NODES_MAX, len(self._cluster.nodes))
+
+    def supply(self, plan: NodePlan) -> None:
+        """Start the nodes that a new shape needs, or stop the last ones once they are spares.
+
+        That is what Kubernetes does elsewhere. A spare that was added by hand stays until then.
+        """
+        size, nodes = _size_of(plan), self._cluster.nodes
+        if size is None or size == self._size:
+            return
+        with self._lock:
+            try:
+                if size > self._most:
+                    raise LocalClusterError(f"at most {self._most} nodes are started, not {size}")
+                while len(nodes) < size:
+                    self._start_blank()
+                while len(nodes) > size and not plan.is_pending and self._is_spare(nodes[-1]):
+                    self._tell(lambda chronicle, now: chronicle.left(now))
+                    self._cluster.remove_node()
+                    self._on_nodes()
+            except (LocalClusterError, CallError, OSError) as failure:
+                self._complain(str(failure))
+                self._size = size
+            else:
+                self._size = size if len(nodes) == size else None
+
+    def _is_spare(self, node: Node) -> bool:
+        """Only the node itself knows that it has nothing."""
+        if self._chronicle.fault_of(node.number):
+            return False
+        return node.node_id in plan_of(node.items("CLUSTER", "PLAN")).spare_ids
+
     def _say(self, action: Say) -> int:
         self._cluster.script(
             action.reply, key=action.key, times=action.times, command=action.command
@@ -259,6 +349,13 @@ class Controller:
         return self._tell(
             lambda chronicle, now: chronicle.scripted(now, action.key, action.reply, action.times)
         )
+
+
+def _size_of(plan: NodePlan) -> int | None:
+    """How many nodes the shape takes."""
+    if plan.shards is None or plan.replicas is None:
+        return None
+    return plan.shards * (plan.replicas + 1)
 
 
 def _allow_replicas(node: Node, *, is_allowed: bool) -> None:

@@ -7,17 +7,19 @@ Collects the reports of the nodes, checks whether a returning node has all data,
 import contextlib
 import time
 import traceback
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
 import trio
 
+from ....node.client.channel import Command, Reply
 from ....slots.address import Address
 from ...local.cluster import LocalCluster
 from ...local.shape import HOST
 from ...observe.chronicle import Chronicle, Event
 from ...observe.derived_reports import reports_of
+from ...observe.plans import NodePlan, plan_of
 from ...observe.poller import Poller
 from ...observe.reports import Decision, decode_report
 from .losses import lost_writes
@@ -36,6 +38,8 @@ from .stream import Stream
 _SETTLE_S: Final = 0.015
 _READY_POLL_S: Final = 0.05
 _QUESTION_PERIOD_S: Final = 0.1
+#: The plan is read this often while it is pending, and otherwise.
+_PLAN_PERIODS_S: Final = {True: 0.15, False: 0.5}
 _LOAD_PERIOD_S: Final = 0.1
 #: While nothing happens, only every fifth `load` is told.
 _CALM_TURNS: Final = 5
@@ -81,14 +85,16 @@ class ClusterObserver:
         """Add events to the story; returns the number of the last one."""
         return self.stream.add(tell(self._chronicle, self.now_ms()))
 
-    async def run(self) -> None:
-        """Run until cancelled."""
+    async def run(self, supply: Callable[[NodePlan], None]) -> None:
+        """Run until cancelled; `supply` gets each plan, in a thread."""
         tasks = [self._hear_reports, self._await_data, self._await_losses, self._take_pulse]
         tasks += [
             partial(self._question, node.number)
             for node in self._cluster.nodes
             if not node.is_clustrio
         ]
+        if self._cluster.runs_itself:
+            tasks.append(partial(self._follow_plan, supply))
         try:
             async with trio.open_nursery() as nursery:
                 for task in tasks:
@@ -139,6 +145,9 @@ class ClusterObserver:
 
     def _add_report(self, report: Decision) -> None:
         t = report.moment_ms - self._began_s * 1000
+        if t < 0:
+            # The story began with the result of this.
+            return
         events = self._chronicle.decided(t, report.node_id, report.kind, report.fields)
         if events:
             self.stream.add(events)
@@ -147,9 +156,34 @@ class ClusterObserver:
 
     async def _ask(self, number: int, *commands: tuple[str, ...]) -> str:
         """The replies of a node to these commands; empty if it doesn't answer."""
-        address = Address(HOST, self._cluster.nodes[number - 1].port)
-        replies = await self._poller.ask(address, commands)
+        replies = await self._replies(number, commands)
         return "".join(r.decode(errors="replace") for r in replies if isinstance(r, bytes))
+
+    async def _replies(self, number: int, commands: Sequence[Command]) -> list[Reply]:
+        # A spare may have been removed meanwhile.
+        node = next(iter(self._cluster.nodes[number - 1 : number]), None)
+        return [] if node is None else await self._poller.ask(Address(HOST, node.port), commands)
+
+    async def _follow_plan(self, supply: Callable[[NodePlan], None]) -> None:
+        while True:
+            if (plan := await self._maybe_plan()) is not None:
+                if events := self._chronicle.planned(self.now_ms(), plan):
+                    self.stream.add(events)
+                # The chronicle keeps the newer shape, if that node lags behind.
+                await trio.to_thread.run_sync(supply, self._chronicle.plan or plan)
+            await trio.sleep(_PLAN_PERIODS_S[plan is None or plan.is_pending])
+
+    async def _maybe_plan(self) -> NodePlan | None:
+        """The plan of the first node that is in the cluster; failing that, of any node."""
+        blank = None
+        for number in self._chronicle.witnesses:
+            match await self._replies(number, [("CLUSTER", "PLAN")]):
+                case [list(items)]:
+                    plan = plan_of(items)
+                    if plan.cluster_id is not None:
+                        return plan
+                    blank = blank or plan
+        return blank
 
     async def _question(self, number: int) -> None:
         """Poll a server that doesn't report events."""

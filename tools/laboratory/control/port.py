@@ -21,6 +21,7 @@ from ...local.control_address import ControlAddress, published
 from ...local.errors import LocalClusterError
 from ...local.shape import HOST
 from ...observe.chronicle import Chronicle, Event, NewNode
+from ...observe.plans import plan_of
 from . import requests
 from .controller import Controller
 from .observer import ClusterObserver
@@ -32,16 +33,29 @@ if TYPE_CHECKING:
 class ControlPort(WebPort):
     """Serves the page, the events and the actions of a cluster; a context manager."""
 
-    def __init__(self, cluster: LocalCluster, port: int | None = None, *, host: str = HOST) -> None:
-        """`cluster` must be running, with `reports` enabled. Without `port`, a free one is used."""
+    def __init__(
+        self,
+        cluster: LocalCluster,
+        port: int | None = None,
+        *,
+        host: str = HOST,
+        on_nodes: Callable[[], None] = lambda: None,
+    ) -> None:
+        """`cluster` must be running, with `reports` enabled. Without `port`, a free one is used.
+
+        `on_nodes` is called when a node was added or removed.
+        """
         self._cluster = cluster
+        self._began_s = time.monotonic()
         self._chronicle = Chronicle(_members(cluster), cluster.node_timeout_ms)
+        if cluster.runs_itself:
+            self._chronicle.plan = plan_of(cluster.nodes[0].items("CLUSTER", "PLAN"))
         try:
             super().__init__(port, host)
         except OSError as failure:
             raise LocalClusterError(str(failure)) from None
         self.address = ControlAddress(self.url, self.guard.token)
-        self._controller = Controller(cluster, self._chronicle, self._tell)
+        self._controller = Controller(cluster, self._chronicle, self._tell, on_nodes)
         self._closing = contextlib.ExitStack()
         self._closing.callback(self._controller.close)
 
@@ -56,8 +70,8 @@ class ControlPort(WebPort):
     # --- in our own thread ------------------------------------------------------------------
 
     def begin(self, nursery: trio.Nursery) -> None:
-        self._observer = ClusterObserver(self._cluster, self._chronicle, time.monotonic())
-        nursery.start_soon(self._observer.run)
+        self._observer = ClusterObserver(self._cluster, self._chronicle, self._began_s)
+        nursery.start_soon(self._observer.run, self._controller.supply)
 
     @cached_property
     def _data(self) -> "DataView":
@@ -103,18 +117,28 @@ class ControlPort(WebPort):
 
 @contextlib.contextmanager
 def controlled(
-    cluster: LocalCluster, name: str, port: int | None = None, *, host: str = HOST
+    cluster: LocalCluster,
+    name: str,
+    port: int | None = None,
+    *,
+    host: str = HOST,
+    on_nodes: Callable[[], None] = lambda: None,
 ) -> Iterator[ControlAddress]:
     """Let this user's pages and programs watch and change a running cluster."""
-    with ControlPort(cluster, port, host=host) as control, published(name, control.address):
+    with (
+        ControlPort(cluster, port, host=host, on_nodes=on_nodes) as control,
+        published(name, control.address),
+    ):
         yield control.address
 
 
 def _members(cluster: LocalCluster) -> list[NewNode]:
-    """The nodes as they were started."""
+    """The nodes as they see themselves."""
+    lines = {node: node.own_line() for node in cluster.nodes}
+    numbers = {own.node_id: node.number for node, own in lines.items()}
     members = []
-    for node in cluster.nodes:
-        own = node.own_line()
-        copied = None if node.index < cluster.primaries else node.index % cluster.primaries + 1
-        members.append(NewNode(own.node_id, node.address, copied, own.slots))
+    for node, own in lines.items():
+        primary = numbers.get(own.primary_id or "")
+        zone = cluster.zone_of(node) if cluster.runs_itself else ""
+        members.append(NewNode(own.node_id, node.address, primary, own.slots, zone))
     return members

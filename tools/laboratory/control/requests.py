@@ -23,6 +23,7 @@ VERBS: Final[Mapping[str, str]] = {
     "slow": "make every answer take longer",
     "heal": "undo whatever was done to it",
     "restart": "end it as a crash does, and start it again",
+    "wipe": "remove it with its disk, and start it again empty (after 'clustrio up --join')",
     "failover": "have a replica take over from its primary",
 }
 DEFAULT_SLOW_MS: Final = 200
@@ -57,6 +58,14 @@ class AddNode:
     """Start a node: a replica of another one, or a primary that takes its share of the slots."""
 
     replica_of: int | None
+
+
+@frozen
+class SetShape:
+    """Declare the shape of a cluster that runs itself."""
+
+    shards: int
+    replicas: int
 
 
 @frozen
@@ -103,7 +112,7 @@ class AboutData:
     body: Mapping[str, object]
 
 
-Action = NodeOrder | MoveSlots | AddNode | Say | SendRequests
+Action = NodeOrder | MoveSlots | AddNode | SetShape | Say | SendRequests
 Order = Action | EventsWanted | Describe | File | AboutData
 
 
@@ -146,6 +155,9 @@ def _action(path: str, body: Mapping[str, object]) -> Action:
         if "ranges" in body:
             return MoveSlots(source, target, slots=_slots(body["ranges"]))
         return MoveSlots(source, target, _number(body, "count", 16_384))
+    if path == "/shape":
+        _only(body, "shards", "replicas")
+        return SetShape(_number(body, "shards"), _number(body, "replicas", least=0))
     if path == "/say":
         return _say(body)
     if path == "/requests":
@@ -156,7 +168,8 @@ def _action(path: str, body: Mapping[str, object]) -> Action:
     found = _NODE_PATH.fullmatch(path)
     if found is None or found[2] not in VERBS:
         known = ", ".join(VERBS)
-        next_step = f"POST to /nodes/N/VERB ({known}), /nodes, /slots/move, /say or /requests"
+        others = "/nodes, /slots/move, /shape, /say or /requests"
+        next_step = f"POST to /nodes/N/VERB ({known}), {others}"
         raise RefusalError(404, f"there is no {path[:100]}", next_step)
     number, verb = int(found[1]), found[2]
     if verb != "slow":
@@ -188,12 +201,16 @@ def _only(body: Mapping[str, object], *known: str) -> None:
 
 
 def _number(
-    body: Mapping[str, object], name: str, most: int = 99_999, default: int | None = None
+    body: Mapping[str, object],
+    name: str,
+    most: int = 99_999,
+    default: int | None = None,
+    least: int = 1,
 ) -> int:
     value = body.get(name, default)
-    if not isinstance(value, int) or isinstance(value, bool) or not 1 <= value <= most:
+    if not isinstance(value, int) or isinstance(value, bool) or not least <= value <= most:
         raise RefusalError(
-            400, f"{name!r} is a number from 1 to {most}", f'for example {{"{name}": 1}}'
+            400, f"{name!r} is a number from {least} to {most}", f'for example {{"{name}": 1}}'
         )
     return value
 

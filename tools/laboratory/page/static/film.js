@@ -5,7 +5,7 @@
 // evenly.
 
 // How long each decision stays on the screen.
-const REST_MS = { fault: 1800, suspected: 1800, failed: 2200, asks: 2600, vote: 2300, elected: 2800, stepped: 1500, stuck: 1500 };
+const REST_MS = { fault: 1800, suspected: 1800, failed: 2200, asks: 2600, vote: 2300, elected: 2800, stepped: 1500, stuck: 1500, step: 1800 };
 // The last decision is shown until so long after it.
 const AFTER_MS = 120;
 // Decisions at the same moment are shown one after the other, as if there had been this between them.
@@ -17,7 +17,9 @@ const RESTS_MAX = 16;
 
 export function isStep(event) {
   // A crash is noticed within a tenth of a second, too soon to see what happened.
-  if (event.what === 'fault') return event.fault === 'kill';
+  if (event.what === 'fault') return event.fault === 'kill' || event.fault === 'wipe';
+  // Slots move in many steps, and are seen to move.
+  if (event.what === 'step') return event.verb !== 'move';
   if (event.what === 'suspected' || event.what === 'vote') return event.count === 1 || event.count === event.needed;
   return event.what in REST_MS;
 }

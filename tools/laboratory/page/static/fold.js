@@ -8,7 +8,7 @@ const LOADS_KEPT = 20;
 const TALES_KEPT = 40;
 // Another fault within this time belongs to the same incident.
 const SAME_TALE_MS = 15000;
-const OPENING = new Set(['fault', 'joined', 'moving', 'healed', 'ordered', 'scripted', 'suspected', 'trouble']);
+const OPENING = new Set(['fault', 'joined', 'moving', 'healed', 'ordered', 'scripted', 'suspected', 'trouble', 'shape']);
 
 export const start = () => ({
   t: 0,
@@ -18,6 +18,8 @@ export const start = () => ({
   load: [],
   behind: {},
   durable: [],
+  // Only a cluster that runs itself has one.
+  plan: null,
   tales: [],
   asked: new Map(),
 });
@@ -38,6 +40,7 @@ export function fold(s, e) {
 function begin(s, e) {
   s.timeout = e.timeout;
   s.sending = e.sending;
+  s.plan = e.plan ?? null;
   const known = s.all;
   s.all = new Map(e.nodes.map(node => [node.n, fresh({ ...known.get(node.n), ...node })]));
   s.map = e.slots.map(([a, b, n]) => ({ a, b, n })).sort((x, y) => x.a - y.a);
@@ -65,13 +68,15 @@ function measure(s, e) {
   tale.asked += e.ok + e.refused;
   // The keys may be back, but the story ends when clients are well.
   if (!tale.over || e.refused || !e.ok) return;
-  tale.well = tale.lines.at(-1).t = e.t;
+  tale.well = tale.lines.findLast(line => line.end).t = e.t;
   tale.changed = e.seq;
 }
 
 function taleFor(s, e) {
   const last = s.tales.at(-1);
   if (!OPENING.has(e.what)) return last;
+  // New nodes and silence belong to the repair or the change of shape that is under way.
+  if (s.plan && last && !last.whole && (e.what === 'suspected' || (e.what === 'joined' && last.kind === 'shape'))) return last;
   const isOld = !last || last.over || e.t - last.t > SAME_TALE_MS;
   const goesOn =
     e.what === 'healed' ? last && !last.over : e.what === 'suspected' ? last && !isOld : last && !isOld && last.kind === 'fault' && e.what === 'fault';
@@ -86,6 +91,7 @@ const CHANGES = {
   fault(s, e, x, tale) {
     Object.assign(x, { fault: e.fault, ms: e.ms, since: e.t, doubts: [], votes: [], failed: false, stepped: false });
     tale.ns.push(e.n);
+    if (e.fault === 'wipe') (tale.wiped ??= new Set()).add(e.n);
   },
   healed(s, e, x) {
     const copying = e.fault !== 'slow';
@@ -118,12 +124,21 @@ const CHANGES = {
   joined(s, e) {
     const isNew = { wants: e.total, moving: e.total, joined: true };
     const shard = newShard(s);
-    s.all.set(e.n, fresh({ n: e.n, id: e.id, addr: e.addr, of: null, shard, fault: null, copying: false, ...isNew }));
+    s.all.set(e.n, fresh({ n: e.n, id: e.id, addr: e.addr, zone: e.zone, of: null, shard, fault: null, copying: false, ...isNew }));
   },
   left: (s, e) => s.all.delete(e.n),
   role(s, e, x) {
     const shard = e.of === null ? newShard(s) : s.all.get(e.of).shard;
     Object.assign(x, { of: e.of, shard, copying: e.of !== null });
+  },
+  // The number stands for the empty node from now on. It keeps its colour until it has a shard.
+  renewed: (s, e, x) => s.all.set(e.n, fresh({ n: e.n, id: e.id, addr: x.addr, zone: x.zone, shard: x.shard, of: null, fault: null })),
+  step(s, e, x, tale) {
+    if (tale && e.verb === 'give-up') tale.gaveUp = true;
+  },
+  plan(s, e, x, tale) {
+    s.plan = e;
+    if (tale && e.state === 'done' && e.was !== 'done') tale.whole = e.t;
   },
   sending: (s, e) => (s.sending = e.on),
   ready: (s, e, x) => (x.copying = false),
@@ -136,16 +151,18 @@ function tell(s, e, tale) {
   if (!line) return;
   const id = line.join ?? e.seq;
   // Each question is asked once, and a refusal raises another one than silence.
-  const topic = e.refuses ? 'refuses' : e.what;
+  const topic = e.refuses ? 'refuses' : (e.verb ?? e.what);
   if ((s.asked.get(topic) ?? id) !== id) delete line.ask;
   else if (line.ask) s.asked.set(topic, id);
   const old = line.join && tale.lines.find(other => other.join === line.join);
-  if (old) Object.assign(old, line);
+  // The cluster may seem whole for a moment between two steps.
+  if (old && line.isLast) tale.lines.splice(tale.lines.indexOf(old), 1);
+  if (old && !line.isLast) Object.assign(old, line);
   else tale.lines.push({ t: e.t, id: `${e.seq}`, ...line });
 }
 
 function conclude(s, e, tale) {
-  if (!tale || tale.over || !['slots', 'ready'].includes(e.what) || unserved(s)) return;
+  if (!tale || tale.over || !['slots', 'ready', 'renewed'].includes(e.what) || unserved(s)) return;
   const wasDown = ['fault', 'silence'].includes(tale.kind) && (e.why === 'elected' || tale.refused);
   if (!wasDown) return;
   tale.over = e.t;

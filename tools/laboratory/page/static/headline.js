@@ -1,7 +1,7 @@
 // The one line that matters at 3 a.m.: the state, what to do next, and the button for it.
 
 import { copiesOf, isSilent, serves, slotsOf, unserved } from './nodes.js';
-import { FAULTS, HEARD, escape, evidence, first, many, nodes, num, ofKeys, sec, sorted } from './words.js';
+import { FAULTS, HEARD, escape, evidence, first, isPending, many, nodes, num, ofKeys, planOf, sec, sorted } from './words.js';
 
 // A single request may fail on any day.
 const UNWELL_MIN = 3;
@@ -42,16 +42,19 @@ export function headline(s, problem) {
   const all = [...s.all.values()];
   const gone = unserved(s);
   const down = all.filter(isSilent);
-  const broken = down.find(x => x.fault);
+  const broken = down.find(x => FAULTS[x.fault]?.undo);
   const tale = s.tales.at(-1);
   const candidate = all.find(x => x.asks);
   const bare = sorted([...new Set(s.map.map(range => range.n))].filter(n => !isSilent(s.all.get(n)) && !copiesOf(s, n).length));
   if (!all.length) return { text: problem || 'Waiting for the cluster.', advice: '' };
+  const lost = down.find(x => slotsOf(s, x.n));
+  const unavailable = `${first(ofKeys(gone))} are unavailable`;
+  if (lost?.fault === 'wipe' && (lost.stuck || !copiesOf(s, lost.n).length)) {
+    return { text: `Node ${lost.n} has lost its disk. ${unavailable}.`, advice: isPending(s) ? planOf(s.plan) : '', heal: broken };
+  }
   if (gone && down.some(x => x.stuck)) {
     return { text: 'No majority is left, so no node can take over.', advice: 'All requests are refused. Bring a node back:', heal: broken };
   }
-  const lost = down.find(x => slotsOf(s, x.n));
-  const unavailable = `${first(ofKeys(gone))} are unavailable`;
   if (lost?.failed && !copiesOf(s, lost.n).length) {
     return { text: `${unavailable}, and there is no replica.`, advice: 'They come back when their node does:', heal: lost.fault && lost };
   }
@@ -61,7 +64,7 @@ export function headline(s, problem) {
   }
   if (lost) {
     const state = lost.fault === 'kill' ? 'dead' : lost.fault ? FAULTS[lost.fault].state : 'silent';
-    return { text: `Node ${lost.n} is ${state}.${gone ? ` ${unavailable}.` : ''}`, advice: 'The other nodes have not noticed yet.' };
+    return { text: `Node ${lost.n} ${lost.fault === 'wipe' ? 'has lost its disk' : `is ${state}`}.${gone ? ` ${unavailable}.` : ''}`, advice: 'The other nodes have not noticed yet.' };
   }
   if (gone) {
     const x = all.find(y => !serves(y) && slotsOf(s, y.n));
@@ -83,6 +86,12 @@ function calm(s, { all, down, broken, bare, tale }) {
   if (slow) return { text: `Node ${slow.n} is slow but still alive.`, advice: 'The cluster does not replace slow nodes. To help it:', heal: slow };
   const copying = all.find(x => x.copying);
   if (copying) return { text: 'All keys are available.', advice: `Node ${copying.n} is getting its data.` };
+  if (isPending(s)) return { text: 'All keys are available.', advice: planOf(s.plan) };
+  if (tale?.gaveUp) return { text: 'The cluster is whole again, but keys were lost.', advice: 'A shard had lost all its copies, and goes on empty.' };
+  if (s.plan?.state === 'done' && !bare.length) {
+    if (tale?.whole) return { text: 'The cluster is whole.', advice: 'Every key has a replica. The nodes saw to that themselves.' };
+    if (!tale) return { text: 'All keys are available.', advice: 'These nodes run the cluster themselves; the letters are their zones. Wipe one, and watch.' };
+  }
   const advice = bare.length ? `${first(nodes(bare))} ha${bare.length > 1 ? 've' : 's'} no replica.` : tale ? 'Every key has a replica.' : s.durable.length ? 'Each write goes to a replica before its client gets a reply. Kill a node, and watch.' : 'Nodes outside the ring serve its slots; their replicas are inside. Kill one, and watch.';
   return { text: 'All keys are available.', advice };
 }

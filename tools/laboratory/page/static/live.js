@@ -5,6 +5,7 @@ import { readToken } from './token.js';
 const RETRY_MS = 1000;
 // How far what is shown lies behind what happens: the page has to know what comes next to slow down.
 const DELAY_MS = 300;
+const PATHS = { move: '/slots/move', add: '/nodes', requests: '/requests', shape: '/shape' };
 
 export class Live {
   isLive = true;
@@ -75,7 +76,7 @@ export class Live {
 
   // Returns what went wrong, if anything did.
   async act(verb, n, more = {}) {
-    const path = verb === 'move' ? '/slots/move' : verb === 'add' ? '/nodes' : verb === 'requests' ? '/requests' : `/nodes/${n}/${verb}`;
+    const path = PATHS[verb] ?? `/nodes/${n}/${verb}`;
     try {
       const response = await fetch(path, { method: 'POST', headers: this.headers(), body: JSON.stringify(more) });
       const answer = await response.json();

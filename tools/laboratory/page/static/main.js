@@ -4,7 +4,7 @@ import { $, calm, set, setText, sizeOf } from './dom.js';
 import { Film } from './film.js';
 import { History } from './history.js';
 import { slotsOf } from './nodes.js';
-import { paintHeadline, paintList, paintStory, paintTools } from './panels.js';
+import { paintHeadline, paintList, paintPlan, paintStory, paintTools } from './panels.js';
 import { focusNode, nodesAround, paintMoving, paintRing } from './ring.js';
 import { Source } from './source.js';
 import { frameOf, paintNumbers, paintTime } from './timeline.js';
@@ -15,7 +15,7 @@ const CATCH_UP = 4;
 const STEP_MS = 1700;
 // How often words and numbers are painted while nothing happens.
 const CALM_MS = 100;
-const KEYS = { k: 'kill', p: 'pause', c: 'cut', s: 'slow', t: 'failover', m: 'move', r: 'heal', a: 'add', escape: 'cancel' };
+const KEYS = { k: 'kill', p: 'pause', c: 'cut', s: 'slow', t: 'failover', m: 'move', r: 'heal', a: 'add', w: 'wipe', escape: 'cancel' };
 
 // What keeps events from coming, if anything does.
 let problem = '';
@@ -60,6 +60,7 @@ function paint() {
   $('offline').hidden = !problem || !s.all.size;
   setText($('offline'), problem);
   paintTools(s, view);
+  paintPlan(s);
   paintRing(s, view);
   paintWords(s);
   // While time goes, the loop does that.
@@ -133,8 +134,16 @@ function command(verb, n = view.pick) {
   if (verb === 'cancel') view.aim = null;
   else if (verb === 'move') view.aim = slotsOf(s, n) ? n : null;
   else if (verb === 'add') view.isLive && act('add', n, {});
+  else if (verb === 'wipe') s.plan && act(verb, n);
   else if ((verb === 'heal') === Boolean(x.fault)) act(verb, n);
   paint();
+}
+
+function reshape(name, by) {
+  // The moment that is shown may be in the past.
+  const { shards, replicas } = source.log.findLast(event => event.what === 'plan') ?? run.state.plan;
+  const shape = { shards, replicas };
+  act('shape', null, { ...shape, [name]: shape[name] + by });
 }
 
 function toggle() {
@@ -211,11 +220,12 @@ const BUTTONS = {
 document.addEventListener('click', event => {
   const element = event.target.closest('button, .node');
   if (!element) return;
-  const { act: verb, n, pick: picked, do: doing, t, find } = element.dataset;
+  const { act: verb, n, pick: picked, do: doing, t, find, shape, by } = element.dataset;
   if (find !== undefined) {
     $('find').value = view.key = find;
     paint();
-  } else if (verb) command(verb, n ? +n : undefined);
+  } else if (shape) reshape(shape, +by);
+  else if (verb) command(verb, n ? +n : undefined);
   else if (n || picked) pick(+(n ?? picked));
   else if (doing === 'again') again(+t);
   else BUTTONS[element.id]?.();

@@ -88,6 +88,6 @@ function paintClock(s, view, g, subject) {
   const words = sec(isOver ? tale.took : view.t - tale.t);
   const px = Math.max(12, g.disc * 0.44);
   const silent = [...s.all.values()].find(x => isSilent(x) && !x.of);
-  const under = isOver ? 'without an owner' : silent ? `node ${silent.n} is ${silent.fault === 'kill' ? 'gone' : 'silent'}` : '';
+  const under = isOver ? 'without an owner' : silent ? `node ${silent.n} is ${['kill', 'wipe'].includes(silent.fault) ? 'gone' : 'silent'}` : '';
   return text(p, words, `big mid bold ${isOver ? '' : 'signal'}`, size) + (k === 0 ? text({ x: p.x, y: p.y + px * 1.8 }, under, 'under mid soft', px) : '');
 }

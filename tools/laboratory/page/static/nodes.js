@@ -2,7 +2,7 @@
 
 import { count, rangesOf } from './slots.js';
 
-export const isSilent = x => x.failed || ['kill', 'pause', 'cut'].includes(x.fault);
+export const isSilent = x => x.failed || ['kill', 'pause', 'cut', 'wipe'].includes(x.fault);
 // A node that is cut off goes on serving its clients until it notices; one that was restarted begins
 // when it is ready.
 export const serves = x => (x.fault === 'cut' ? !x.stepped : !isSilent(x) && !(x.copying && !x.of));

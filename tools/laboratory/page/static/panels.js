@@ -5,7 +5,7 @@ import { headline } from './headline.js';
 import { isSilent, serves, slotsOf } from './nodes.js';
 import { fill, rim } from './shapes.js';
 import { SLOTS, ownerOf, rangesOf, slotOf } from './slots.js';
-import { FAULTS, clock, endOf, escape, num, sec, titleOf, undo } from './words.js';
+import { FAULTS, clock, endOf, escape, num, planOf, sec, titleOf, undo } from './words.js';
 
 const TOOLS = [
   ['kill', 'Kill', 'K'],
@@ -34,14 +34,15 @@ export function paintTools(s, view) {
   const slots = slotsOf(s, x.n);
   const about = x.of ? (isSilent(x) ? `replaced by node ${x.of}` : `replica of node ${x.of}`) : slots ? `${num(slots)} slots` : 'no slots';
   const button = (verb, text, key) => `<button data-act="${verb}" data-key="${verb}">${text}<kbd>${key}</kbd></button>`;
+  const wipe = s.plan ? button('wipe', 'Wipe its disk', 'W') : '';
   const verbs = x.fault
-    ? `<button class="go" data-act="heal" data-key="heal">${undo(x.fault, 'it')}<kbd>R</kbd></button>`
-    : TOOLS.map(tool => button(...tool)).join('') +
+    ? x.fault === 'wipe' ? '' : `<button class="go" data-act="heal" data-key="heal">${undo(x.fault, 'it')}<kbd>R</kbd></button>${wipe}`
+    : wipe + TOOLS.map(tool => button(...tool)).join('') +
       (x.of ? button('failover', 'Take over', 'T') : '') +
       (slots && s.all.size > 1 ? button('move', 'Move slots', 'M') : '');
   set(
     $('tools'),
-    `<span class="who"><b>Node ${x.n}</b><span class="soft small">${about} · ${escape(x.addr.replace('127.0.0.1:', 'port '))}</span></span>${verbs}${view.isLive ? button('add', 'Add a node', 'A') : ''}`,
+    `<span class="who"><b>Node ${x.n}${x.zone ? ` <span class="soft small">in ${escape(x.zone)}</span>` : ''}</b><span class="soft small">${about} · ${escape(x.addr.replace('127.0.0.1:', 'port '))}</span></span>${verbs}${view.isLive ? button('add', 'Add a node', 'A') : ''}`,
   );
 }
 
@@ -101,12 +102,12 @@ function paintLines(list, tale, view) {
       while (list.children.length > i) list.lastChild.remove();
       item = null;
     }
-    if (!item) {
+    const isNew = !item;
+    if (isNew) {
       item = document.createElement('li');
       item.dataset.id = line.id;
       item.innerHTML = '<time></time><div></div>';
       list.append(item);
-      if (tale === view.tale) reveal(item);
     }
     item.className = line.end ? 'end' : '';
     setText(item.firstChild, line.t === tale.t ? '0 s' : `+${sec(line.t - tale.t).slice(0, -2)}`);
@@ -114,6 +115,7 @@ function paintLines(list, tale, view) {
     const ask = line.ask ? `<details><summary>${line.ask}</summary><p>${line.why}</p></details>` : '';
     const again = line.end ? `<button data-do="again" data-t="${tale.t}" data-key="again${tale.t}" class="line">Watch again in slow motion</button>` : '';
     set(item.lastChild, `<span>${text}</span>${ask}${again}`);
+    if (isNew && tale === view.tale) reveal(item);
   });
 }
 
@@ -136,6 +138,23 @@ function stateOf(s, x) {
   return `<span class="soft small">${serves(x) ? `${num(slots)} slots` : 'starting'}</span>`;
 }
 
+// The shape of a cluster that runs itself, and what its nodes do about it.
+export function paintPlan({ plan }) {
+  $('plan').hidden = !plan;
+  for (const element of document.querySelectorAll('.planned')) element.hidden = !plan;
+  if (!plan) return;
+  const stepper = (name, least, words) => {
+    const button = (by, sign, label) =>
+      `<button class="line" data-shape="${name}" data-by="${by}" data-key="${name}${by}" aria-label="One ${name.slice(0, -1)} ${label}" ${plan[name] + by < least ? 'disabled' : ''}>${sign}</button>`;
+    return `<div><span><b>${num(plan[name])}</b> ${name.slice(0, plan[name] === 1 ? -1 : undefined)}${words}</span>${button(-1, '−', 'less')}${button(1, '+', 'more')}</div>`;
+  };
+  set($('shape'), plan.shards === null ? '' : stepper('shards', 1, '') + stepper('replicas', 0, ' in each'));
+  // After a change by hand, the nodes keep out of the way until the shape is set.
+  const resume = plan.reason.includes('set the shape') ? '<button class="line" data-shape="shards" data-by="0" data-key="resume">Set the shape again</button>' : '';
+  const warnings = plan.warnings.map(text => `<p class="signal">Warning: ${escape(text)}.</p>`).join('');
+  set($('planned'), `<p class="${plan.state === 'blocked' ? 'signal' : 'soft'}">${planOf(plan)}</p>${resume}${warnings}`);
+}
+
 export function paintList(s, view) {
   const place = x => rangesOf(s.map, x.n)[0]?.a ?? SLOTS;
   const all = [...s.all.values()];
@@ -150,7 +169,7 @@ export function paintList(s, view) {
     `${rows
       .map(
         x =>
-          `<li><button class="${x.of ? 'copy' : ''}" data-pick="${x.n}" data-key="row${x.n}" aria-pressed="${view.pick === x.n}">${dot(x)}<span>${name(x)}</span>${stateOf(s, x)}</button></li>`,
+          `<li><button class="${x.of ? 'copy' : ''}" data-pick="${x.n}" data-key="row${x.n}" aria-pressed="${view.pick === x.n}">${dot(x)}<span>${name(x)}${x.zone ? ` <span class="soft small">${escape(x.zone)}</span>` : ''}</span>${stateOf(s, x)}</button></li>`,
       )
       .join('')}`,
   );

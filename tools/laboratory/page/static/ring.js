@@ -9,13 +9,14 @@ import { angle, placesOf } from './places.js';
 import { paintClients, paintCopying, paintPackets, paintPile, paintRequests } from './requests.js';
 import { arc, circle, f1, fill, pipe, polar, rails, rim, sign, text } from './shapes.js';
 import { SLOTS, slotOf } from './slots.js';
-import { FAULTS, num } from './words.js';
+import { FAULTS, escape, num } from './words.js';
 
 const BADGES = {
   kill: 'M-.34-.34L.34 .34M.34-.34L-.34 .34',
   pause: 'M-.2-.36V.36M.2-.36V.36',
   cut: 'M-.5 0H-.22M.22 0H.5M-.14 .34L.14-.34',
   slow: 'M0-.4V0H.32',
+  wipe: 'M-.4-.28H.4M-.28-.28L-.2 .38H.2L.28-.28',
 };
 const LAYERS = ['clients', 'requests', 'arcs', 'packets', 'election', 'nodes', 'middle'];
 // So long after an election, the slots are seen to come back.
@@ -95,11 +96,12 @@ function keyMark(view) {
 
 // ---- nodes --------------------------------------------------------------------------------------------
 
-function caption(x, slots) {
+function caption(s, x, slots) {
   if (x.fault) return FAULTS[x.fault].state;
   if (x.failed) return 'failed';
   if (x.copying) return x.of ? 'copying' : 'starting';
-  return !x.of && !slots ? 'no slots yet' : '';
+  if (x.of || slots) return '';
+  return !s.plan ? 'no slots yet' : s.plan.spares.includes(x.n) ? 'spare' : 'empty';
 }
 
 const ORIGIN = { x: 0, y: 0 };
@@ -116,6 +118,14 @@ function looksOf(s, x, r) {
   return disc + circle(ORIGIN, r * 0.74, `fill="var(--paper)" stroke="${rim(x.shard)}"`) + number('');
 }
 
+// Zones usually differ in their last letter.
+function zoneMark(zone, r, scale) {
+  const size = Math.max(r * 0.34, 7 / scale);
+  const at = { x: -r * 0.84, y: -r * 0.78 };
+  const box = `<rect x="${f1(at.x - size)}" y="${f1(at.y - size)}" width="${f1(2 * size)}" height="${f1(2 * size)}" rx="${f1(size / 3)}" fill="var(--ink)" stroke="var(--paper)" stroke-width="1.5"/>`;
+  return box + text({ x: at.x, y: at.y + size * 0.5 }, escape(zone.at(-1).toUpperCase()), 'zone mid bold inverse', size * 1.4);
+}
+
 function paintNode(s, view, x) {
   let element = drawn.get(x.n);
   if (!element) {
@@ -124,7 +134,7 @@ function paintNode(s, view, x) {
   }
   const p = g.at.get(x.n);
   const slots = slotsOf(s, x.n);
-  const said = caption(x, slots);
+  const said = caption(s, x, slots);
   const isPicked = view.pick === x.n;
   // All are drawn in the same size, so that a node can grow on its way.
   const [r, scale] = [g.disc, p.r / g.disc];
@@ -133,14 +143,15 @@ function paintNode(s, view, x) {
   element.setAttribute('tabindex', isPicked ? 0 : -1);
   element.setAttribute('aria-pressed', isPicked);
   const role = x.of ? `replica of node ${x.of}` : `primary with ${num(slots)} slots`;
-  element.setAttribute('aria-label', `Node ${x.n}, ${role}${said ? `, ${said}` : ''}`);
+  element.setAttribute('aria-label', `Node ${x.n}, ${role}${x.zone ? `, in ${x.zone}` : ''}${said ? `, ${said}` : ''}`);
   const corner = { x: r * 0.8, y: r * 0.74 };
   const badge = x.fault
     ? circle(corner, r * 0.42, 'fill="var(--signal)" stroke="var(--paper)" stroke-width="2"') + sign(corner, r * 0.56, BADGES[x.fault], 'var(--paper)')
     : '';
+  const zone = x.zone && p.r > 9 ? zoneMark(x.zone, r, scale) : '';
   // In a crowd, words would cover other nodes: their signs have to do.
   const word = said && !x.fault && p.r > 15 ? text({ x: 0, y: r + 15 / scale }, said, 'say', 13 / scale) : '';
-  set(element, `${circle(ORIGIN, r + 8, 'fill="transparent"')}${circle(ORIGIN, r + 5, 'class="around"')}${looksOf(s, x, r)}${badge}${word}`);
+  set(element, `${circle(ORIGIN, r + 8, 'fill="transparent"')}${circle(ORIGIN, r + 5, 'class="around"')}${looksOf(s, x, r)}${zone}${badge}${word}`);
 }
 
 // ---- what moves ---------------------------------------------------------------------------------------

@@ -25,10 +25,12 @@ const MARKS = {
   stepped: e => `node ${e.n} stops`,
   stuck: () => 'no majority',
   joined: e => `node ${e.n} joins`,
+  step: e => e.verb.replace('-', ' '),
+  shape: () => 'new shape',
   moving: () => 'slots move',
   ordered: e => `node ${e.n} is to take over`,
 };
-const isMark = event => isStep(event) || (event.what in MARKS && !['suspected', 'vote'].includes(event.what));
+const isMark = event => isStep(event) || (event.what in MARKS && !['suspected', 'vote', 'step'].includes(event.what));
 
 // What the chart shows, on the clock of the screen: the last seconds, or the beginning.
 export function frameOf(view, film, width) {

@@ -45,7 +45,21 @@ export const FAULTS = {
   },
   cut: { verb: 'cut off', state: 'cut off', undo: 'Reconnect #', back: 'You reconnected node #.' },
   slow: { verb: 'slowed down', state: 'slow', undo: 'Speed # up', back: 'Node # is back to full speed.' },
+  // The nodes repair this one.
+  wipe: { verb: 'wiped', state: 'wiped' },
 };
+export const shapeOf = ({ shards, replicas }) => `${many(shards, 'shard')} with ${many(replicas, 'replica')}${shards > 1 ? ' each' : ''}`;
+// What the nodes of a cluster that runs itself do or wait for; the reason is in their own words.
+const PLANS = { working: 'Next: ', waiting: 'Waiting: ', 'needs-nodes': 'More nodes are needed: ', blocked: 'The nodes need your help: ' };
+export const isPending = s => Boolean(PLANS[s.plan?.state]);
+export const planOf = ({ state, reason }) => `${escape(first((PLANS[state] ?? '') + reason))}.`;
+
+const STEPS = {
+  forget: { ask: 'Why forget it?', why: 'A node with a new id has answered under its name. That proves that the old one will never return with its data.' },
+  follow: { ask: 'Who decides that?', why: 'Nobody. Each node computes the next step from what all tell about themselves, and the node that it names takes it when a majority agrees. Copies go to different zones.' },
+  'take-over': { ask: 'Why no election?', why: 'Too few primaries are left to vote. But the old one has returned empty, so it cannot be serving these slots anywhere.' },
+};
+
 export const undo = (fault, who) => FAULTS[fault].undo.replace('#', who);
 
 const REFUSALS = {
@@ -66,6 +80,7 @@ const WORDS = {
     if (e.fault === 'slow') effect = `Each of its answers now takes up to ${e.ms}\u00a0ms longer.`;
     else if (!slots) effect = x.of ? `It was a replica of node ${x.of}, so no requests are affected.` : 'It had no slots, so no requests are affected.';
     else if (replicas.length) effect = `It held ${ofKeys(slots)}. ${first(nodes(replicas))} ${replicas.length > 1 ? 'are its replicas' : 'is its replica'}.`;
+    if (e.fault === 'wipe') return { text: `You removed node ${e.n} with its disk. ${effect}` };
     const text = `${e.by === 'demo' ? 'To show you what happens, we' : 'You'} ${FAULTS[e.fault].verb} node ${e.n}. ${effect}`;
     if (e.fault !== 'cut' || !slots) return { text };
     return {
@@ -122,7 +137,9 @@ const WORDS = {
   },
   refused: (s, e) => (REFUSALS[e.why] ? { text: `Node ${e.by} does not vote for node ${e.to}, because ${REFUSALS[e.why]}.` } : null),
   elected: (s, e) =>
-    e.after === null
+    e.unvoted
+      ? { text: `Node ${e.n} now serves the slots of node ${e.place}.` }
+      : e.after === null
       ? { text: `Node ${e.n} takes over from node ${e.place}, which hands over in good order.` }
       : {
           text: `Node ${e.n} wins the election and takes over from node ${e.place}.`,
@@ -132,7 +149,7 @@ const WORDS = {
             : 'Yes. A primary answers the client first and updates its replicas afterwards. A write that it acknowledged just before it died may never have reached a replica. WAIT makes a write safer.',
         },
   orphaned: (s, e) => ({
-    text: `${num(e.slots)} slots have no replica. Their keys are unavailable until node ${e.n} returns.`,
+    text: `${num(e.slots)} slots have no replica. ${s.all.get(e.n).fault === 'wipe' ? 'Their keys are lost' : `Their keys are unavailable until node ${e.n} returns`}.`,
   }),
   stepped: (s, e) => ({ text: `Node ${e.n} cannot reach a majority, so it stops serving.` }),
   lost: (s, e) => ({
@@ -141,7 +158,7 @@ const WORDS = {
     why: 'For a moment, this node and the majority both served the same slots. Only one version of the data can survive, and the majority decides which.',
   }),
   role: (s, e) =>
-    e.why === 'ordered' ? { text: `Node ${e.n} now follows node ${e.of} and copies its data.` } : e.why === 'replaced' ? { text: `Node ${e.n} learns that it has been replaced. It now follows node ${e.of} and copies its data.` } : null,
+    e.why === 'planned' ? { text: `Node ${e.n} copies the data of node ${e.of}.` } : e.why === 'ordered' ? { text: `Node ${e.n} now follows node ${e.of} and copies its data.` } : e.why === 'replaced' ? { text: `Node ${e.n} learns that it has been replaced. It now follows node ${e.of} and copies its data.` } : null,
   ready(s, e) {
     const x = s.all.get(e.n);
     if (x.of) return { text: `Node ${e.n} now has all the data and can take over if node ${x.of} fails.` };
@@ -152,6 +169,7 @@ const WORDS = {
   slots(s, e) {
     if (e.why !== 'moved') return null;
     const x = s.all.get(e.to);
+    if (s.plan) return { join: `slots${e.to}`, text: `Node ${e.to} now has ${num(slotsOf(s, e.to))} slots.` };
     const left = (x.wants ?? 0) - slotsOf(s, e.to);
     const rest = `The other ${num(SLOTS - slotsOf(s, e.to))} stayed where they were.`;
     return {
@@ -169,24 +187,34 @@ const WORDS = {
     text: `You had the next ${e.times > 1 ? `${num(e.times)} requests` : 'request'} for ${escape(e.key)} answered with ${escape(e.reply)}.`,
   }),
   trouble: (s, e) => ({ text: `That did not work: ${escape(e.text)}` }),
+  empty: (s, e) => ({ text: `Node ${e.n} starts again under its name: empty, and with a new id.` }),
+  step: (s, e) => ({ join: e.verb === 'move' ? `move${e.n}` : undefined, text: `${escape(first(e.text))}.`, ...STEPS[e.verb] }),
+  shape: (s, e) => ({ text: `The shape is now ${shapeOf(e)}.` }),
+  plan(s, e) {
+    if (e.state === 'blocked') return { join: 'blocked', text: planOf(e) };
+    if (e.state !== 'done' || e.was === 'done') return null;
+    return { join: 'whole', isLast: true, text: `The cluster is whole: ${shapeOf(e)}.` };
+  },
+  left: (s, e) => ({ text: `Node ${e.n} is a spare and holds nothing, so it is stopped.` }),
 };
 export const wordsFor = (s, e) => WORDS[e.what]?.(s, e);
 
 // The end of a story: first the keys are back, then clients are well.
 export function endOf(tale) {
-  if (!tale.well) return `All keys are available again after ${sec(tale.over - tale.t)}.`;
+  if (!tale.well) return `All ${tale.gaveUp ? 'slots' : 'keys'} are available again after ${sec(tale.over - tale.t)}.`;
   const well = `All requests are answered again after ${sec(tale.well - tale.t)}.`;
   return tale.refused ? `${well} Meanwhile, ${num(tale.refused)} of ${num(tale.asked)} test requests failed.` : well;
 }
 
 export const titleOf = tale =>
   ({
-    fault: () => (tale.heir ? `Node ${tale.heir} replaces node ${tale.lost}` : `Trouble with ${nodes(sorted([...new Set(tale.ns)]))}`),
+    fault: () => (tale.wiped ? `${first(nodes(sorted([...tale.wiped])))} ${tale.wiped.size > 1 ? 'lose their disks' : 'loses its disk'}` : tale.heir ? `Node ${tale.heir} replaces node ${tale.lost}` : `Trouble with ${nodes(sorted([...new Set(tale.ns)]))}`),
     silence: () => (tale.heir ? `Node ${tale.heir} replaces node ${tale.lost}` : `Node ${tale.n} is silent`),
     joined: () => `Node ${tale.n} joins`,
     moving: () => `Slots move away from node ${tale.n}`,
     healed: () => `Node ${tale.n} returns`,
     ordered: () => `Node ${tale.n} takes over as ordered`,
+    shape: () => 'A new shape',
     scripted: () => 'A reply of your own',
     trouble: () => 'Something did not work',
   })[tale.kind]();

@@ -1,0 +1,89 @@
+"""A local cluster that runs itself, as its control port and the other tools show it."""
+
+from collections.abc import Iterator
+from contextlib import closing
+from typing import Any
+
+import pytest
+
+from clustrio.slots.address import Address
+from clustrio.tools.admin.connection import Access
+from clustrio.tools.browse.view import DataView
+from clustrio.tools.laboratory.control.port import ControlPort
+from clustrio.tools.local.cluster import LocalCluster
+from clustrio.tools.local.errors import LocalClusterError
+from clustrio.tools.local.remote import RemoteCluster
+from clustrio.tools.observe.sentences import sentence
+
+from ..admin.shell import admin
+from ..support.waiting import wait_for
+
+pytestmark = pytest.mark.slow
+
+KEYS = {f"key:{number}": b"%d" % number for number in range(50)}
+
+
+@pytest.fixture(scope="module")
+def local() -> Iterator[LocalCluster]:
+    with LocalCluster(mode="processes", join=True, direct_clients=True, reports=True) as cluster:
+        client = cluster.client()
+        for key, value in KEYS.items():
+            client.set(key, value)
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def remote(local: LocalCluster) -> Iterator[RemoteCluster]:
+    with ControlPort(local) as control:
+        yield RemoteCluster(control.address)
+
+
+def has_all_keys(local: LocalCluster) -> bool:
+    client = local.client()
+    return {key: client.get(key) for key in KEYS} == KEYS
+
+
+def test_a_node_without_its_disk_gets_a_place_again(
+    local: LocalCluster, remote: RemoteCluster
+) -> None:
+    node = local.replicas_of(local.primary_of("key:0"))[0]
+    old_id, told = node.node_id, []
+    for event in remote.events(remote.wipe(node.number) - 1, 120, is_quiet=True):
+        told.append(sentence(event))
+        if "whole" in told[-1]:
+            break
+    for words in ("with its disk", "but empty", "forgets the former", "copies the data of"):
+        assert any(words in text and f"node {node.number}" in text for text in told), told
+    local.wait_for_shape(120)
+    assert node.own_line().node_id == node.node_id != old_id
+    assert node.integer("DBSIZE") > 0
+
+
+def test_all_tools_say_what_the_nodes_wait_for(local: LocalCluster, remote: RemoteCluster) -> None:
+    first, last = local.node(1), local.node(6)
+    remote.kill(6)
+    reason = "not up: node-6"
+    wait_for(lambda: f"1 replica each; waiting: {reason}" in admin("top", first.address).out)
+    assert "zone-b" in admin("top", first.address).out
+    assert f"plan: waiting: {reason}" in admin("check", first.address).must(1).out
+    with closing(DataView([Address(first.host, first.port)], Access(timeout_s=60))) as view:
+        plan: Any = view.activity.now()["plan"]
+    assert (plan["reason"], sorted(plan["zones"])) == (reason, ["zone-a", "zone-b", "zone-c"])
+    wait_for(lambda: "not up: node 6" in str(remote.describe()["plan"]))
+    remote.heal(last.number)
+    local.wait_for_shape(120)
+
+
+def test_nodes_are_started_and_stopped_for_a_new_shape(
+    local: LocalCluster, remote: RemoteCluster
+) -> None:
+    with pytest.raises(LocalClusterError, match="takes 200 nodes"):
+        remote.act("/shape", shards=100, replicas=1)
+    remote.act("/shape", shards=5, replicas=0)
+    wait_for(lambda: len(remote.addresses) == len(local.nodes) == 5)
+    # Any client may set the shape.
+    local.node(2).call("CLUSTER", "SHAPE", 6, 0)
+    wait_for(lambda: len(remote.addresses) == 6)
+    local.wait_for_shape(120)
+    assert all(node.own_line().slots for node in local)
+    assert has_all_keys(local)
