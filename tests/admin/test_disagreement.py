@@ -80,3 +80,14 @@ def test_in_a_log_a_wait_takes_one_line(capsys: pytest.CaptureFixture[str]) -> N
     for reason in ("one", "two", "", "three"):
         screen.waiting(reason)
     assert capsys.readouterr().err == "  waiting: one\n  waiting: three\n"
+
+
+def test_in_a_log_a_long_wait_shows_its_progress(
+    capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
+) -> None:
+    screen = Screen(is_json=False)
+    for now_s, reason in ((0, "one"), (1, "two"), (4, "three"), (60, "three")):
+        clock = SimpleNamespace(monotonic=lambda now_s=now_s: now_s)
+        monkeypatch.setattr("clustrio.tools.admin.screen.time", clock)
+        screen.waiting(reason)
+    assert capsys.readouterr().err == "  waiting: one\n  waiting: three\n"

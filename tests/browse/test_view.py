@@ -5,13 +5,16 @@ import json
 import time
 import urllib.error
 import urllib.request
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from attrs import evolve
 
 import clustrio
+from clustrio.tools.browse import nodes
 from clustrio.tools.browse.cli import main
+from clustrio.tools.browse.keys import OVERLONG_NOTE
 from clustrio.tools.browse.view import DataView
 from clustrio.tools.common.wire import Caller
 
@@ -95,6 +98,53 @@ def test_large_values_are_read_in_pieces(view: DataView, client: Caller) -> None
     assert "decoded" not in ask(view, "key", key="pickled", cursor="")
     rows = {row["cells"][0]: row for row in ask(view, "key", key="hash", cursor="")["rows"]}
     assert (rows["long"]["version"], rows["long"]["lengths"]) == (None, [4, 5000])
+
+
+def test_a_huge_name_or_element_hides_only_itself(client: Caller) -> None:
+    huge = "x" * 4_200_000
+    client.call("SELECT", 5)
+    try:
+        client.call("MSET", huge, 1, *(f"key:{n}" for n in range(400)))
+        client.call("RPUSH", "list", huge, *range(300))
+        with contextlib.closing(DataView([address_of(client)], ACCESS, 5)) as view:
+            while (memory := ask(view, "memory"))["is_growing"]:
+                pass
+            found = ask(view, "search", pattern="*x*", cursors=None)
+            first = ask(view, "key", key="list", cursor="")
+            second = ask(view, "key", key="list", cursor=first["next"])
+    finally:
+        client.call("FLUSHDB")
+        client.call("SELECT", 0)
+    assert memory["notes"] == found["notes"] == [OVERLONG_NOTE]
+    assert memory["keys"] > 150
+    assert "more than 4 MB" in first["note"]
+    assert second["rows"][0]["cells"][0] == first["next"]
+
+
+def test_only_a_node_that_others_use_gets_long_rests(
+    view: DataView, client: Caller, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    passed_s = [1000.0]
+    replies = nodes.Node.replies
+
+    def take_a_while(node: nodes.Node, commands: list[Any]) -> object:
+        passed_s.append(0.01 * len(commands))
+        return replies(node, commands)
+
+    def seconds_for_batches(foreign_count: int) -> float:
+        began_s = sum(passed_s)
+        for _ in range(100):
+            for _ in range(foreign_count):
+                client.call("PING")
+            node.batch([("PING",)])
+        return sum(passed_s) - began_s
+
+    clock = SimpleNamespace(monotonic=lambda: sum(passed_s), sleep=passed_s.append)
+    monkeypatch.setattr(nodes, "time", clock)
+    monkeypatch.setattr(nodes.Node, "replies", take_a_while)
+    with nodes.Node(address_of(client), view.nodes, 1) as node:
+        assert seconds_for_batches(0) < 3
+        assert seconds_for_batches(2) > 18
 
 
 def test_a_change_fails_if_someone_else_was_faster(view: DataView, client: Caller) -> None:

@@ -33,6 +33,8 @@ from .view import PATIENCE_S, DataView
 _REDIS_PORT: Final = 6379
 #: Between the two looks that a rate needs.
 _RATE_S: Final = 0.6
+#: In the overview; --find and --json have the whole name.
+_NAME_CHARS_MAX: Final = 100
 
 
 class BrowsePort(WebPort):
@@ -174,6 +176,10 @@ def _search_lines(found: Mapping[str, Any]) -> Iterator[str]:
     yield from found["notes"]
 
 
+def _brief(name: str) -> str:
+    return name[:_NAME_CHARS_MAX] + "…" * (len(name) > _NAME_CHARS_MAX) or "(empty)"
+
+
 def _overview_lines(found: Mapping[str, Any]) -> Iterator[str]:
     memory, hot, slow, misses = (found[name] for name in ("memory", "hot", "slow", "misses"))
     sample = f", estimated from {memory['sampled_keys']:,}" if memory["is_estimate"] else ""
@@ -181,14 +187,14 @@ def _overview_lines(found: Mapping[str, Any]) -> Iterator[str]:
     for each in memory["patterns"]:
         yield (
             f"{each['share'] or 0:>6.0%} {size(each['bytes']):>8} {count(each['keys'], 'key'):>16}"
-            f"  {each['expiring_share']:>4.0%} expire  {each['only_key'] or each['pattern']}"
+            f"  {each['expiring_share']:>4.0%} expire  {_brief(each['only_key'] or each['pattern'])}"
         )
     for name, words in (("other_bytes", "other patterns"), ("unseen_bytes", "not in the sample")):
         if memory[name]:
             yield f"{memory[name] / memory['bytes']:>6.0%} {size(memory[name]):>8}  {words}"
     yield f"hot: {hot['note'] or ('by the share of their node' if hot['keys'] else 'no key')}"
     for each in hot["keys"]:
-        yield f"{each['share']:>6.0%}  {each['key']}  (node {each['node']})"
+        yield f"{each['share']:>6.0%}  {_brief(each['key'])}  (node {each['node']})"
     yield f"slow: {slow['note'] or ('in the last 15 minutes' if slow['commands'] else 'nothing')}"
     for each in slow["commands"]:
         yield f"{each['ms']:>6.0f} ms  {each['command']} {each['key'] or ''}  (node {each['node']})"

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Mapping, Sequence
+from contextlib import suppress
 from typing import Final
 
 from attrs import frozen
@@ -10,7 +11,7 @@ from ...node.client.channel import Command
 from ..admin.screen import Json
 from ..common.wire import Reply
 from .names import glob_of, shown
-from .nodes import Node, Nodes, from_each, list_of, maybe_number
+from .nodes import Node, Nodes, TooLargeError, from_each, list_of, maybe_number
 
 #: How many keys are measured at once, and how many one SCAN looks at.
 BATCH_KEYS: Final = 25
@@ -20,6 +21,9 @@ BUDGET_KEYS: Final = 10_000
 LISTED_MAX: Final = 200
 #: Longer names are not kept.
 KEY_BYTES_MAX: Final = 10_000
+#: Stands for any such name, also one that was too long to be received.
+OVERLONG: Final = bytes(KEY_BYTES_MAX + 1)
+OVERLONG_NOTE: Final = f"Keys with names of more than {KEY_BYTES_MAX:,} bytes are left out."
 #: Nodes find their hot keys by the first argument of a pipeline; this one has none.
 NOT_HOT: Final = ("PING",)
 _SEARCH_S: Final = 3.0
@@ -102,10 +106,38 @@ def measure(node: Node, keys: Sequence[bytes], usage: Usage) -> list[Measured]:
 
 def scan_step(node: Node, cursor: str, *more: bytes) -> tuple[str, list[bytes]]:
     """One SCAN within the budget: the next cursor, and keys."""
-    command: Command = ("SCAN", cursor, "COUNT", SCAN_KEYS, *more)
+    with suppress(TooLargeError):
+        return _scan(node, cursor, SCAN_KEYS, more)
+    # Small steps get past a huge name, and lose few of its neighbours.
+    found: list[bytes] = []
+    for _ in range(SCAN_KEYS):
+        try:
+            cursor, keys = _scan(node, cursor, 1, more)
+        except TooLargeError as failure:
+            return failure.cursor or "0", [*found, OVERLONG]
+        found += keys
+        if cursor == "0":
+            break
+    return cursor, found
+
+
+def _scan(node: Node, cursor: str, count: int, more: Sequence[bytes]) -> tuple[str, list[bytes]]:
+    command: Command = ("SCAN", cursor, "COUNT", count, *more)
     after, keys = list_of(node, command, node.batch([command])[0])
-    names = [key for key in list_of(node, command, keys) if isinstance(key, bytes)]
-    return shown(after) if isinstance(after, bytes) else "0", names
+    return shown(after) if isinstance(after, bytes) else "0", _names(list_of(node, command, keys))
+
+
+def draw(node: Node, count: int) -> list[bytes]:
+    """Random keys, within the budget; none if the node refuses that."""
+    try:
+        return _names(node.batch([("RANDOMKEY",)] * count))
+    except TooLargeError:
+        return [OVERLONG]
+
+
+def _names(replies: Sequence[Reply]) -> list[bytes]:
+    names = (key for key in replies if isinstance(key, bytes))
+    return [key if len(key) <= KEY_BYTES_MAX else OVERLONG for key in names]
 
 
 def largest_first(keys: Sequence[Measured]) -> list[Json]:
@@ -128,6 +160,8 @@ def search(nodes: Nodes, pattern: str, cursors: Mapping[str, str] | None) -> dic
             looked += SCAN_KEYS
             if cursor == "0" or time.monotonic() > deadline_s:
                 break
+        if OVERLONG in keys and OVERLONG_NOTE not in notes:
+            notes.append(OVERLONG_NOTE)
         return cursor, looked, measure(node, list(dict.fromkeys(keys)), _IDLE)
 
     notes: list[str] = []

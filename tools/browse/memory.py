@@ -22,9 +22,12 @@ from ..admin.screen import Json
 from .keys import (
     BATCH_KEYS,
     BUDGET_KEYS,
+    OVERLONG,
+    OVERLONG_NOTE,
     SCAN_KEYS,
     Measured,
     Usage,
+    draw,
     largest_first,
     measure,
     scan_step,
@@ -67,6 +70,7 @@ class _Part:
     cursor: str = "0"
     is_complete: bool = False
     may_draw: bool = True
+    has_overlong: bool = False
 
     def wants_more(self, share: float) -> bool:
         """Whether the sample is smaller than this share of the keys."""
@@ -79,8 +83,7 @@ class _Part:
     def grow(self, node: Node, share: float) -> None:
         """Look at one more batch."""
         if self.may_draw and share < 1:
-            replies = node.batch([("RANDOMKEY",)] * _DRAWN_AT_ONCE)
-            keys = [key for key in replies if isinstance(key, bytes)]
+            keys = draw(node, _DRAWN_AT_ONCE)
             self.may_draw = bool(keys)
             self.drawn += _DRAWN_AT_ONCE
             is_last = False
@@ -88,6 +91,7 @@ class _Part:
             self.cursor, keys = scan_step(node, self.cursor)
             self.scanned += SCAN_KEYS
             is_last = self.cursor == "0"
+        self.has_overlong |= OVERLONG in keys
         new = [key for key in dict.fromkeys(keys) if key not in self.seen]
         self.seen.update((each.key, each) for each in measure(node, new, self.usage))
         self.is_complete = is_last
@@ -184,6 +188,8 @@ class MemorySample:
             notes.append("The server refuses MEMORY USAGE, so areas show numbers of keys.")
         if any(part.is_complete and len(part.seen) < part.key_count / 2 for part in parts):
             notes.append("Many keys are left out: they have gone, or this user may not see them.")
+        if any(part.has_overlong for part in parts):
+            notes.append(OVERLONG_NOTE)
         is_exact = all(part.is_complete for part in parts)
         return {
             "is_estimate": not is_exact,

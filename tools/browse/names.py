@@ -23,6 +23,8 @@ _STARS: Final = re.compile(r"\*(?:[-._]?\*)+")
 _SIBLINGS_MAX: Final = 20
 _PREFIXES_MAX: Final = 200
 _PARTS_MAX: Final = 8
+#: The rest of a longer key counts as an ID.
+_TELLING_BYTES: Final = 256
 
 
 def shown(data: bytes, kept: str = "") -> str:
@@ -69,7 +71,7 @@ def _fixed_parts(pattern: str) -> list[bytes]:
 
 def parts_of(key: bytes) -> tuple[str, ...]:
     """The parts of a key, each with the separator before it, and `*` for what is clearly an ID."""
-    text = shown(key)
+    text = shown(key if len(key) <= _TELLING_BYTES else key[:_TELLING_BYTES] + b"\0")
     head, escape, _ = text.partition("\\x")
     head = head.replace("*", "\0")
     if escape:

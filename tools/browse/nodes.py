@@ -5,6 +5,7 @@ size and time; a node that did not answer is left alone for a moment, so that it
 else; looking at a key does not count as using it.
 """
 
+import re
 import threading
 import time
 from collections import Counter, deque
@@ -27,6 +28,9 @@ from ..common.wire import Reply, Wire
 #: The name of our connections, by which we know our own slow commands.
 CLIENT_NAME: Final = b"clustrio-browse"
 _REPLY_BYTES_MAX: Final = 4_000_000
+_HEAD_BYTES: Final = 64
+#: The reply to SCAN up to its cursor, after those to PING and ASKING.
+_CURSOR: Final = re.compile(rb"(?:\+\w+\r\n)*\*2\r\n\$\d+\r\n(\d+)\r\n\*")
 #: After a batch, a node rests this many times as long as the batch took, but not for ever.
 _REST_FACTOR: Final = 20
 _REST_MAX_S: Final = 1.0
@@ -47,24 +51,30 @@ _Result = TypeVar("_Result")
 
 
 class TooLargeError(AdminError):
-    """A reply was given up because of its size."""
+    """A reply was given up because of its size; `head` has its first bytes."""
+
+    def __init__(self, head: bytes) -> None:
+        text = f"the reply has more than {_REPLY_BYTES_MAX // 10**6} MB"
+        super().__init__(text, "use 'clustrio cli'")
+        found = _CURSOR.match(head)
+        #: Where to go on, if it was the reply to SCAN or one of its kind.
+        self.cursor = None if found is None else found[1].decode()
 
 
 class _BoundedWire(Wire):
     """Gives up replies that are too large."""
 
-    left_bytes = _REPLY_BYTES_MAX
+    left_bytes, head = _REPLY_BYTES_MAX, b""
 
     def send(self, *commands: Command) -> None:
-        self.left_bytes = _REPLY_BYTES_MAX
+        self.left_bytes, self.head = _REPLY_BYTES_MAX, b""
         super().send(*commands)
 
     def receive(self) -> bytes:
         if self.left_bytes < 0:
-            raise TooLargeError(
-                f"the reply has more than {_REPLY_BYTES_MAX // 10**6} MB", "use 'clustrio cli'"
-            )
+            raise TooLargeError(self.head)
         data = super().receive()
+        self.head += data[: _HEAD_BYTES - len(self.head)]
         self.left_bytes -= len(data)
         return data
 

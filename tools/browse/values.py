@@ -100,7 +100,15 @@ class _Reader:
         if mean > DECODED_BYTES_MAX:
             return {"length": length, "note": "Its elements are too large to be shown."}
         count = max(1, min(_PIECE_ELEMENTS, PIECE_BYTES // mean))
-        rows, following = self._rows(cursor, count, length)
+        try:
+            rows, following = self._rows(cursor, count, length)
+        except TooLargeError as failure:
+            # One huge element must not hide all that follow.
+            following = None if failure.cursor == "0" else failure.cursor
+            if kind in ("list", "zset") and _offset(cursor) + count < length:
+                following = str(_offset(cursor) + count)
+            note = f"This piece is not shown: {failure.text}."
+            return {"length": length, "note": note, "next": following}
         return {"length": length, "rows": [_row(each) for each in rows], "next": following}
 
     def _string(self, length: int, start: int) -> dict[str, Json]:

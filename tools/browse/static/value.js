@@ -73,5 +73,5 @@ export const exampleOf = found => valueOf(found, false);
 export function extentOf(found, isFirst, isRaw) {
   if ('decoded' in found && !isRaw) return `Decoded from ${found.format}. `;
   if (found.rows) return isFirst && !found.next ? `All ${many(found.length, TYPES[found.type].unit)}. ` : `${number(found.rows.length)} of ${number(found.length)}. `;
-  return (found.start > 0 || found.next) && `Bytes ${number(found.start)} to ${number(found.end)} of ${number(found.length)}. `;
+  return 'start' in found && (found.start > 0 || found.next) && `Bytes ${number(found.start)} to ${number(found.end)} of ${number(found.length)}. `;
 }
