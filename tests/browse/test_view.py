@@ -142,7 +142,7 @@ def test_only_a_node_that_others_use_gets_long_rests(
     clock = SimpleNamespace(monotonic=lambda: sum(passed_s), sleep=passed_s.append)
     monkeypatch.setattr(nodes, "time", clock)
     monkeypatch.setattr(nodes.Node, "replies", take_a_while)
-    with nodes.Node(address_of(client), view.nodes, 1) as node:
+    with contextlib.closing(nodes.Node(address_of(client), view.nodes, 1)) as node:
         assert seconds_for_batches(0) < 3
         assert seconds_for_batches(2) > 18
 

@@ -185,9 +185,10 @@ def _overview_lines(found: Mapping[str, Any]) -> Iterator[str]:
     sample = f", estimated from {memory['sampled_keys']:,}" if memory["is_estimate"] else ""
     yield f"memory: {size(memory['bytes'])} in {count(memory['keys'], 'key')}{sample}"
     for each in memory["patterns"]:
+        name = _brief(each["only_key"] or each["pattern"])
         yield (
             f"{each['share'] or 0:>6.0%} {size(each['bytes']):>8} {count(each['keys'], 'key'):>16}"
-            f"  {each['expiring_share']:>4.0%} expire  {_brief(each['only_key'] or each['pattern'])}"
+            f"  {each['expiring_share']:>4.0%} expire  {name}"
         )
     for name, words in (("other_bytes", "other patterns"), ("unseen_bytes", "not in the sample")):
         if memory[name]:
