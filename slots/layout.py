@@ -11,7 +11,7 @@ from collections.abc import Iterable
 
 from attrs import Factory, define
 
-from .shape import Member, Presence, Shape, closeness, natural_order
+from .shape import Member, Presence, Shape, crowding, natural_order
 
 
 @define(eq=False)
@@ -26,9 +26,8 @@ class Shard:
 
     def crowding(self, node: Member, without: Member | None = None) -> int:
         """How close a node is, or would be, to the other active members."""
-        place = node.facts.place
         others = (each for each in self.active if each is not node and each is not without)
-        return sum(closeness(place, each.facts.place) for each in others)
+        return crowding(node.facts.place, (each.facts.place for each in others))
 
     def whole_count(self, without: Member) -> int:
         """How many copies would remain without a node, and without the spares."""

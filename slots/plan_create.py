@@ -1,27 +1,23 @@
 """Plans a new cluster: which nodes become primaries, with which slots, and who replicates whom.
 
-Primaries are chosen from the hosts in turn. Their slot ranges are those of `redis-cli --cluster
-create`. Replicas are spread over the hosts: a replica on its primary's host costs 10,000 points of
-the anti-affinity score, and each pair of replicas of one primary on the same host costs 1 point; 0
-is perfect.
+Primaries are chosen from the zones and machines in turn. Their slot ranges are those of `redis-cli
+--cluster create`. The copies of each shard are kept apart, by the score of `shape.closeness`.
 
 The same addresses in the same order always give the same plan. Any number of primaries from 1 to
 16384 is accepted; automatic failover needs at least 3, and the caller has to say so.
 """
 
-from collections import Counter, defaultdict, deque
-from collections.abc import Iterable, Sequence
-from itertools import chain
-from typing import Final
+from collections import Counter, defaultdict
+from collections.abc import Callable, Sequence
+from itertools import combinations, product, zip_longest
 
-from attrs import define, frozen
+from attrs import frozen
 
 from .address import Address
 from .arithmetic import round_half_away, single
 from .hashing import SLOT_COUNT
 from .plan_moves import PlanError
-
-SAME_HOST_AS_PRIMARY_SCORE: Final = 10_000
+from .shape import Place, closeness, crowding
 
 
 @frozen
@@ -47,7 +43,7 @@ class CreatePlan:
 
     primaries: tuple[PlannedPrimary, ...]
     replicas: tuple[PlannedReplica, ...]
-    #: See `anti_affinity_score`; 0 means that no host holds two nodes of one shard.
+    #: 0 means that no zone and no machine has two nodes of one shard.
     score: int
 
 
@@ -69,7 +65,11 @@ def slot_ranges(primary_count: int) -> list[tuple[int, int]]:
     return ranges
 
 
-def plan_create(addresses: Sequence[Address], replicas_per_primary: int = 0) -> CreatePlan:
+def plan_create(
+    addresses: Sequence[Address],
+    replicas_per_primary: int = 0,
+    place_of: Callable[[Address], Place] = lambda address: Place(machine=address.host),
+) -> CreatePlan:
     """Lay out a cluster on empty nodes; nodes left over become further replicas."""
     repeated = [address for address, count in Counter(addresses).items() if count > 1]
     if repeated:
@@ -82,80 +82,65 @@ def plan_create(addresses: Sequence[Address], replicas_per_primary: int = 0) -> 
             f"{len(addresses)} nodes are not enough for a primary "
             f"with {replicas_per_primary} replicas"
         )
-    mixed = _taking_turns(addresses)
+    nodes = [_Node(each, place_of(each)) for each in addresses]
+    mixed = _taking_turns(nodes, lambda node: node.place.machine)
+    mixed = _taking_turns(mixed, lambda node: node.place.zone)
     primaries, rest = mixed[:primary_count], mixed[primary_count:]
     shards = _attach_replicas(primaries, rest, replicas_per_primary)
     _spread(shards)
     return CreatePlan(
         tuple(
-            PlannedPrimary(primary, first, last)
+            PlannedPrimary(primary.address, first, last)
             for primary, (first, last) in zip(primaries, slot_ranges(primary_count), strict=True)
         ),
         tuple(
-            PlannedReplica(replica, shard.primary) for shard in shards for replica in shard.replicas
+            PlannedReplica(node.address, shard[0].address) for shard in shards for node in shard[1:]
         ),
-        sum(shard.score() for shard in shards),
+        sum(map(_score, shards)),
     )
 
 
-def anti_affinity_score(primary_of: Iterable[PlannedReplica]) -> int:
-    """How badly replicas are spread; 0 is perfect."""
-    shards: defaultdict[Address, list[Address]] = defaultdict(list)
-    for planned in primary_of:
-        shards[planned.primary].append(planned.address)
-    return sum(_Shard(primary, replicas).score() for primary, replicas in shards.items())
+@frozen
+class _Node:
+    address: Address
+    place: Place
 
 
-@define
-class _Shard:
-    primary: Address
-    replicas: list[Address]
-
-    def score(self) -> int:
-        total = 0
-        for host, count in Counter(replica.host for replica in self.replicas).items():
-            if host == self.primary.host:
-                total += SAME_HOST_AS_PRIMARY_SCORE * count
-            elif count > 1:
-                total += count
-        return total
+def _score(shard: Sequence[_Node]) -> int:
+    return sum(closeness(one.place, other.place) for one, other in combinations(shard, 2))
 
 
-def _taking_turns(addresses: Sequence[Address]) -> list[Address]:
-    """One node of each host, then the next one of each, and so on."""
-    by_host: defaultdict[str, deque[Address]] = defaultdict(deque)
-    for address in addresses:
-        by_host[address.host].append(address)
-    rounds = max(map(len, by_host.values()), default=0)
-    return list(
-        chain.from_iterable(
-            [nodes[turn] for nodes in by_host.values() if turn < len(nodes)]
-            for turn in range(rounds)
-        )
-    )
+def _taking_turns(nodes: Sequence[_Node], key: Callable[[_Node], str]) -> list[_Node]:
+    """One node of each group, then the next one of each, and so on."""
+    groups: defaultdict[str, list[_Node]] = defaultdict(list)
+    for node in nodes:
+        groups[key(node)].append(node)
+    return [node for turn in zip_longest(*groups.values()) for node in turn if node is not None]
 
 
 def _attach_replicas(
-    primaries: Sequence[Address], free_nodes: Sequence[Address], replicas_per_primary: int
-) -> list[_Shard]:
-    shards = [_Shard(primary, []) for primary in primaries]
+    primaries: Sequence[_Node], free_nodes: Sequence[_Node], replicas_per_primary: int
+) -> list[list[_Node]]:
+    """The shards, each with its primary first."""
+    shards = [[primary] for primary in primaries]
     # The first free node often shares a host with the first primary: let it wait.
     free = [*free_nodes[1:], *free_nodes[:1]]
     for shard in shards:
         for _ in range(replicas_per_primary):
-            shard.replicas.append(_take_from_another_host(free, shard.primary.host))
+            shard.append(_take_apart(free, shard))
     while free:
         for shard in shards[: len(free)]:
-            shard.replicas.append(_take_from_another_host(free, shard.primary.host))
+            shard.append(_take_apart(free, shard))
     return shards
 
 
-def _take_from_another_host(free: list[Address], host: str) -> Address:
-    index = next((index for index, node in enumerate(free) if node.host != host), 0)
-    return free.pop(index)
+def _take_apart(free: list[_Node], shard: Sequence[_Node]) -> _Node:
+    places = [node.place for node in shard]
+    apart = (index for index, node in enumerate(free) if not crowding(node.place, places))
+    return free.pop(next(apart, 0))
 
 
-def _spread(shards: Sequence[_Shard]) -> None:
+def _spread(shards: Sequence[list[_Node]]) -> None:
     """Swap replicas between shards as long as a swap makes the score better.
 
     Every pair is tried, so the result is the best that swapping two at a time can reach, and unlike
@@ -165,21 +150,18 @@ def _spread(shards: Sequence[_Shard]) -> None:
     while has_improved:
         has_improved = False
         for shard in shards:
-            while shard.score() and _swap_one(shard, shards):
+            while _score(shard) and any(_swap_one(shard, other) for other in shards):
                 has_improved = True
 
 
-def _swap_one(shard: _Shard, shards: Sequence[_Shard]) -> bool:
-    for other in shards:
-        if other is shard:
+def _swap_one(shard: list[_Node], other: list[_Node]) -> bool:
+    for mine, theirs in product(range(1, len(shard)), range(1, len(other))):
+        own, foreign = shard[mine], other[theirs]
+        if other is shard or own.place == foreign.place:
             continue
-        before = shard.score() + other.score()
-        for own_index, own in enumerate(shard.replicas):
-            for other_index, foreign in enumerate(other.replicas):
-                if own.host == foreign.host:
-                    continue
-                shard.replicas[own_index], other.replicas[other_index] = foreign, own
-                if shard.score() + other.score() < before:
-                    return True
-                shard.replicas[own_index], other.replicas[other_index] = own, foreign
+        before = _score(shard) + _score(other)
+        shard[mine], other[theirs] = foreign, own
+        if _score(shard) + _score(other) < before:
+            return True
+        shard[mine], other[theirs] = own, foreign
     return False

@@ -7,7 +7,7 @@ release and whom to appoint, and they check that as they would for an operator.
 from typing import Final
 
 from .layout import Layout, Shard
-from .shape import Member, Plan, Presence, State, Step, Verb, closeness
+from .shape import Member, Plan, Presence, State, Step, Verb, crowding
 from .steps import Options, do, listed
 
 _LOST: Final = (
@@ -80,9 +80,8 @@ def mend(layout: Layout) -> Options:
 
 def _witness_cost(layout: Layout, shard: Shard, node: Member) -> tuple[bool, int]:
     """A spare may be removed at any time. With a member in its zone, a witness is half the use."""
-    place = node.facts.place
-    nearness = sum(closeness(place, each.facts.place) for each in shard.members)
-    return not layout.is_active(node), nearness
+    places = (each.facts.place for each in shard.members)
+    return not layout.is_active(node), crowding(node.facts.place, places)
 
 
 def _pairs(layout: Layout) -> list[tuple[Shard, Member | None]]:

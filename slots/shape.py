@@ -1,6 +1,7 @@
 """What `plan_shape` reads and returns: the declared shape, the nodes, and the next step."""
 
 import re
+from collections.abc import Iterable
 from enum import Enum, IntEnum
 from functools import lru_cache
 from typing import Final, NamedTuple
@@ -41,10 +42,18 @@ class Place(NamedTuple):
 
 
 def closeness(one: Place, other: Place) -> int:
-    """How bad it is if two copies of a shard are in these places; 0 is perfect."""
+    """How bad it is if two copies of a shard are in these places; 0 is perfect.
+
+    This is the only such score: the nodes, the admin commands and the choice of witnesses use it.
+    """
     is_same_zone = one.zone != "" and one.zone == other.zone
     is_same_machine = one.machine != "" and one.machine == other.machine
     return _SAME_ZONE_SCORE * is_same_zone + is_same_machine
+
+
+def crowding(place: Place, others: Iterable[Place]) -> int:
+    """How close a node is to the others of its shard."""
+    return sum(closeness(place, other) for other in others)
 
 
 @lru_cache(4_096)

@@ -41,7 +41,7 @@ from ...gossip.durable.state import State
 from ...gossip.durable.wire import WitnessWanted
 from ...gossip.messages import NodeFlag, NodeId
 from ...gossip.state import Node, slots_in
-from ...slots.shape import Membership, Place, closeness
+from ...slots.shape import Membership, Place, crowding
 from ..dispatch.kernel import Kernel
 from ..persistence.status import AofState, Persistence
 from .ports import ClusterState
@@ -226,7 +226,7 @@ class ShardMembers:
         places = [Place(machine=node.ip) for node in map(state.nodes.get, config.members) if node]
 
         def cost(node: Node) -> tuple[bool, int, NodeId]:
-            nearness = sum(closeness(Place(machine=node.ip), place) for place in places)
+            nearness = crowding(Place(machine=node.ip), places)
             return node.node_id not in wanted, nearness, node.node_id
 
         nodes.sort(key=cost)

@@ -52,6 +52,18 @@ def test_a_durable_shard_of_three_needs_no_other_primaries_to_fail_over() -> Non
         assert "no automatic failover" in two.out
 
 
+def test_copies_are_kept_in_different_zones() -> None:
+    with bare_nodes("clustrio", 5) as nodes:
+        for node, zone in zip(nodes, "aabba", strict=True):
+            node.call("CONFIG", "SET", "availability-zone", zone)
+        a, a2, b, b2, new = (node.address for node in nodes)
+        plan = admin("create", a, a2, b, b2, "--replicas", 1, "--dry-run", "--json").must().document
+        assert {row["primary"]: row["address"] for row in plan["replicas"]} == {a: b2, b: a2}
+        admin("create", a, b, "--yes").must()
+        joined = admin("add-node", new, a, "--replica", "--dry-run", "--json").must().document
+        assert joined["primary"] == b
+
+
 def test_a_broken_off_run_is_finished_by_the_next() -> None:
     with bare_nodes("redis", 4) as nodes:
         places = [node.address for node in nodes]

@@ -1,7 +1,7 @@
 """New clusters: the ranges of redis-cli, and replicas away from their primaries."""
 
 from collections.abc import Sequence
-from itertools import permutations
+from itertools import combinations, permutations
 
 import pytest
 from hypothesis import given
@@ -12,11 +12,11 @@ from clustrio.slots.hashing import SLOT_COUNT
 from clustrio.slots.plan_create import (
     CreatePlan,
     PlannedReplica,
-    anti_affinity_score,
     plan_create,
     slot_ranges,
 )
 from clustrio.slots.plan_moves import PlanError
+from clustrio.slots.shape import Place
 
 #: What redis-cli --cluster create prints for these numbers of primaries.
 RANGES = {
@@ -69,18 +69,18 @@ def _text(plan: CreatePlan) -> str:
         ("a1", 0, "a1 |", 0),
         ("a1 a2 a3", 0, "a1 a2 a3 |", 0),
         ("a1 a2 b1 b2 c1 c2", 1, "a1 b1 c1 | b2>a1 c2>b1 a2>c1", 0),
-        ("a1 a2 a3 a4 a5 a6", 1, "a1 a2 a3 | a5>a1 a6>a2 a4>a3", 30_000),
+        ("a1 a2 a3 a4 a5 a6", 1, "a1 a2 a3 | a5>a1 a6>a2 a4>a3", 3),
         ("a1 a2 b1 b2", 1, "a1 b1 | b2>a1 a2>b1", 0),
         # Nodes left over become further replicas.
         ("a1 b1 c1 d1 e1 f1 g1", 1, "a1 b1 c1 | e1>a1 d1>a1 f1>b1 g1>c1", 0),
         ("a1 b1 c1 d1 e1", 3, "a1 | c1>a1 d1>a1 e1>a1 b1>a1", 0),
-        ("a1 a2 b1", 2, "a1 | b1>a1 a2>a1", 10_000),
+        ("a1 a2 b1", 2, "a1 | b1>a1 a2>a1", 1),
     ],
 )
 def test_a_layout(nodes: str, replicas: int, expected: str, score: int) -> None:
     plan = plan_create(_addresses(nodes), replicas)
     assert _text(plan) == expected
-    assert plan.score == score == anti_affinity_score(plan.replicas)
+    assert plan.score == score
 
 
 @pytest.mark.parametrize(
@@ -97,15 +97,12 @@ def test_an_impossible_wish(nodes: str, replicas: int, message: str) -> None:
         plan_create(_addresses(nodes), replicas)
 
 
-def test_the_score_counts_replicas_on_their_primary_s_host_and_together() -> None:
-    home = Address("a", 1)
-    at = {
-        name: PlannedReplica(Address(name[0], int(name[1:])), home) for name in ("a2", "b1", "b2")
-    }
-    assert anti_affinity_score([at["b1"]]) == 0
-    assert anti_affinity_score([at["b1"], at["b2"]]) == 2
-    assert anti_affinity_score([at["a2"], at["b1"]]) == 10_000
-    assert anti_affinity_score(at.values()) == 10_002
+def test_zones_come_before_machines_and_hosts_say_nothing() -> None:
+    """As with pods, each of which has an address of its own."""
+    addresses = _addresses("a1 b1 c1 d1 e1 f1")
+    places = dict(zip(addresses, map(Place, "xxyyzz", "mnoopp"), strict=True))
+    plan = plan_create(addresses, 1, places.__getitem__)
+    assert (_text(plan), plan.score) == ("a1 c1 e1 | d1>a1 f1>c1 b1>e1", 0)
 
 
 hosts = st.lists(st.sampled_from("abcd"), min_size=2, max_size=10)
@@ -129,10 +126,10 @@ def _best_score(plan: CreatePlan) -> int:
     homes = [replica.primary for replica in plan.replicas]
 
     def score(order: Sequence[PlannedReplica]) -> int:
-        return anti_affinity_score(
-            PlannedReplica(replica.address, home)
-            for replica, home in zip(order, homes, strict=True)
-        )
+        shards = {home: [home.host] for home in homes}
+        for replica, home in zip(order, homes, strict=True):
+            shards[home].append(replica.address.host)
+        return sum(a == b for names in shards.values() for a, b in combinations(names, 2))
 
     return min(map(score, permutations(plan.replicas)))
 

@@ -9,7 +9,14 @@ from attrs import evolve
 
 from .connection import Connection, parse_address
 from .failures import AdminError, ReplyError, UsageError
-from .joining import Candidate, meet, require_empty, wait_until_all_know, wait_until_following
+from .joining import (
+    Candidate,
+    best_primary,
+    meet,
+    require_empty,
+    wait_until_all_know,
+    wait_until_following,
+)
 from .options import access_of, add_action, seed_address
 from .screen import Report, Screen, count
 from .topology import Cluster, Member
@@ -46,7 +53,7 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
     new = parse_address(options.new)
     access = access_of(options)
     with Cluster(seed_address(options.address), access) as cluster, Connection(new, access) as node:
-        primary = _primary(cluster, options, new.host) if options.replica else None
+        primary = _primary(cluster, options, node) if options.replica else None
         known = next((n for n in cluster.nodes if n.line.address == new and n.is_reachable), None)
         if known is None:
             candidate = require_empty(node)
@@ -75,10 +82,8 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
         return Report(True, fields)
 
 
-def _primary(cluster: Cluster, options: argparse.Namespace, host: str) -> Member:
-    """The primary to replicate: the requested one, or the one with the fewest replicas, preferably
-    on another host.
-    """
+def _primary(cluster: Cluster, options: argparse.Namespace, new: Connection) -> Member:
+    """The primary to replicate: the requested one, or the best one."""
     if options.primary:
         found = cluster.find(options.primary)
         if not found.is_primary:
@@ -87,10 +92,7 @@ def _primary(cluster: Cluster, options: argparse.Namespace, host: str) -> Member
     able = [node for node in cluster.primaries if node.is_reachable and node.line.slots]
     if not able:
         raise AdminError("no primary with slots answers", "start one, then try again")
-    return min(
-        able,
-        key=lambda node: (len(cluster.replicas_of(node)), node.line.address.host == host),
-    )
+    return best_primary(cluster, able, new)
 
 
 def _join(

@@ -3,7 +3,7 @@
 Nothing is wrong with such a cluster until a primary fails, so `check` reports these as advice.
 """
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
 from .connection import Connection
@@ -26,24 +26,24 @@ _VOTERS_MIN: Final = 3
 
 def advice_on(cluster: Cluster) -> list[Problem]:
     """Settings that would delay or prevent a failover, worst first."""
-    settings = {node.name: _settings_of(node.connection) for node in cluster.reachable}
+    settings = {node.name: settings_of(node.connection) for node in cluster.reachable}
     return [*_prevented(cluster, settings), *_delayed(cluster, settings)]
 
 
 def elects_alone(connection: Connection) -> bool:
     """Whether the shard of a node elects its primary without the votes of other primaries."""
-    return _elects_alone(_settings_of(connection))
+    return _elects_alone(settings_of(connection))
 
 
 def _elects_alone(settings: Mapping[str, str]) -> bool:
     return any(settings.get(name) == "yes" for name in _INDEPENDENT)
 
 
-def _settings_of(connection: Connection) -> Mapping[str, str]:
+def settings_of(connection: Connection, names: Sequence[str] = _NAMES) -> Mapping[str, str]:
     """Omits settings that the node doesn't have, or that this user may not read."""
-    replies = connection.replies([("CONFIG", "GET", name) for name in _NAMES])
+    replies = connection.replies([("CONFIG", "GET", name) for name in names])
     found = {}
-    for name, reply in zip(_NAMES, replies, strict=True):
+    for name, reply in zip(names, replies, strict=True):
         if isinstance(reply, list | tuple) and len(reply) == 2 and isinstance(reply[1], bytes):
             found[name] = reply[1].decode()
     return found

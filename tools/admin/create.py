@@ -16,7 +16,14 @@ from .advice import elects_alone
 from .connection import Connection, close_all, parse_address
 from .diagnosis import shards_of
 from .failures import ReplyError, UsageError
-from .joining import Candidate, meet, require_empty, wait_until_all_know, wait_until_following
+from .joining import (
+    Candidate,
+    meet,
+    place_of,
+    require_empty,
+    wait_until_all_know,
+    wait_until_following,
+)
 from .options import access_of, add_action, natural
 from .screen import Json, Report, Screen, count
 from .topology import Cluster, ask_lines
@@ -59,7 +66,7 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
     access = access_of(options)
     connections = {address: Connection(address, access) for address in addresses}
     try:
-        plan = plan_create(addresses, options.replicas)
+        plan = plan_create(addresses, options.replicas, lambda each: place_of(connections[each]))
         nodes = {
             address: _candidate(connection, plan, addresses)
             for address, connection in connections.items()
@@ -106,7 +113,9 @@ def _show(plan: CreatePlan, screen: Screen, *, is_independent: bool) -> None:
             if replica.primary == primary.address:
                 screen.say(f"  replica {replica.address}")
     if plan.score:
-        screen.say("some replicas share a host with their primary or each other", "yellow")
+        screen.say(
+            "some replicas share a zone or a host with their primary or each other", "yellow"
+        )
     # A shard that elects alone needs a third voter: a second replica, or a node of another shard.
     has_voters = is_independent and plan.replicas and len(plan.primaries) + len(plan.replicas) > 2
     if len(plan.primaries) < _FAILOVER_PRIMARIES_MIN and not has_voters:

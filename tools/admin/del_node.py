@@ -11,6 +11,7 @@ from functools import partial
 from ...slots.plan_drain import plan_drain
 from .failures import AdminError, ReplyError
 from .forget import forget_everywhere
+from .joining import best_primary
 from .moving import Mover, MoveStatistics
 from .options import access_of, add_action, add_moving, move_options, seed_address
 from .plans import carry_out, moved_fields, moves_fields, show_moves
@@ -104,7 +105,7 @@ def _rehome(
     for replica in replicas:
         if not replica.is_reachable or not able:
             continue
-        primary = min(able, key=lambda each: len(cluster.replicas_of(each)))
+        primary = best_primary(cluster, able, replica.connection)
         screen.say(f"{replica.name} now follows {primary.name}")
         complaint = partial(_refusal, replica, "REPLICATE", primary.node_id)
         wait_until(complaint, f"{replica.name} follows", timeout_s, screen, "run this again")

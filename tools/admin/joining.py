@@ -1,4 +1,4 @@
-"""What `create`, `add-node` and `replicate` share: empty nodes, meeting, following.
+"""What `create`, `add-node`, `del-node` and `replicate` share: empty nodes, places, following.
 
 A node that holds keys or knows other nodes is refused, because joining would mix two clusters.
 """
@@ -9,10 +9,12 @@ from attrs import frozen
 
 from ...node.client.nodes import own_line
 from ...slots.address import Address
+from ...slots.shape import Place, crowding
+from .advice import settings_of
 from .connection import Connection, resolved
 from .failures import AdminError
 from .screen import Screen
-from .topology import ask_lines
+from .topology import Cluster, Member, ask_lines
 from .waiting import wait_until
 
 
@@ -47,6 +49,24 @@ def require_empty(connection: Connection) -> Candidate:
             "move them away with 'clustrio cluster import', or drop them with FLUSHALL",
         )
     return Candidate(connection, own.node_id, own.bus_port)
+
+
+def place_of(connection: Connection) -> Place:
+    """Where a node is. If it does not say, as Redis cannot, its host counts as its machine."""
+    found = settings_of(connection, ("availability-zone", "cluster-machine"))
+    machine = found.get("cluster-machine") or connection.address.host
+    return Place(found.get("availability-zone", ""), machine)
+
+
+def best_primary(cluster: Cluster, able: Sequence[Member], replica: Connection) -> Member:
+    """Of the primaries with the fewest replicas, the one whose shard is furthest from a node."""
+    shards = [[primary, *cluster.replicas_of(primary)] for primary in able]
+    fewest, place = min(map(len, shards)), place_of(replica)
+
+    def cost(shard: list[Member]) -> int:
+        return crowding(place, (place_of(node.connection) for node in shard if node.is_reachable))
+
+    return min((shard for shard in shards if len(shard) == fewest), key=cost)[0]
 
 
 def meet(connection: Connection, address: Address, bus_port: int) -> None:
