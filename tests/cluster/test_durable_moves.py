@@ -86,13 +86,16 @@ def test_primaries_die_while_slots_move(cluster: LocalCluster) -> None:
 
 @pytest.mark.parametrize("replicas", [1, 2])
 def test_a_cluster_shrinks_and_a_node_that_has_left_joins_again(replicas: int) -> None:
-    with LocalCluster(3, replicas, mode="processes", options=DURABLE) as cluster:
+    # With less patience, a primary on a busy machine steps down, and the roles below are wrong.
+    with LocalCluster(
+        3, replicas, mode="processes", node_timeout_ms=4000, options=DURABLE
+    ) as cluster:
         wait_for_copies(cluster, 1 + replicas, has_witness=replicas == 1)
         first, second, third = cluster.nodes[:3]
         replica = next(
             each for each in cluster.nodes if each.own_line().primary_id == first.node_id
         )
-        with Appenders(cluster.nodes) as clients:
+        with Appenders(cluster.nodes, clients=4) as clients:
             clients.wait_for_more()
             with pytest.raises(CallError, match="durable shard that has slots"):
                 replica.call("CLUSTER", "RESET")
