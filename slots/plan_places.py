@@ -67,7 +67,8 @@ def spread_primaries(layout: Layout) -> Options:
         reached = [start] if 2 * most >= len(layout.kept) else []
         for domain in reached:
             for shard in [each for each in layout.kept if _domain(each.primary) == domain]:
-                for node in [each for each in shard.active if _domain(each) not in reached]:
+                able = [each for each in shard.active if each.facts.may_lead]
+                for node in [each for each in able if _domain(each) not in reached]:
                     if counts[_domain(node)] <= most - 2:
                         primary = shard.primary
                         reason = f"takes the lead from {primary.label}, to spread the votes"

@@ -36,6 +36,7 @@ from .steps import Options, do, leave, listed
 
 #: So that a change of mind takes effect soon. The slots of a node with few keys move all at once.
 SLOTS_PER_STEP: Final = 256
+_NO_FAILOVER: Final = "has cluster-replica-no-failover"
 
 
 class View(NamedTuple):
@@ -168,7 +169,10 @@ def _succession(layout: Layout, shard: Shard) -> Plan:
         heirs = [node for node in shard.members if node.facts.has_keys]
     if not heirs:
         return _give_up(layout, shard)
-    heir = max(heirs, key=lambda node: node.offset)
+    heir = max(heirs, key=lambda node: (node.facts.may_lead, node.offset))
+    if not heir.facts.may_lead:
+        text = f"{lost.label} is gone, and {heir.label} {_NO_FAILOVER}"
+        return Plan(State.BLOCKED, f"{text}; change that, or use CLUSTER FAILOVER TAKEOVER")
     if heir.is_whole and layout.has_majority and lost.presence is Presence.SILENT:
         return Plan(State.WAITING, f"the replicas of {lost.label} are holding an election")
     if not has_proof(layout, lost):
@@ -216,8 +220,11 @@ def _give_up(layout: Layout, shard: Shard) -> Plan:
     able = shard.members or [node for node in idle if not node.is_primary or layout.is_alone(node)]
     if not able:
         return Plan(State.NEEDS_NODES, f"no node is free to take the slots of {lost.label}")
+    heir = max(able, key=lambda node: node.facts.may_lead)
+    if not heir.facts.may_lead:
+        return Plan(State.BLOCKED, f"{lost.label} is gone, and {heir.label} {_NO_FAILOVER}")
     reason = f"takes the slots of {lost.label} without their keys, of which no copy is left"
-    return do(Verb.GIVE_UP, able[0], reason, lost)
+    return do(Verb.GIVE_UP, heir, reason, lost)
 
 
 def _forget(layout: Layout) -> Options:
@@ -321,6 +328,9 @@ def maybe_unrest(layout: Layout, view: View) -> Plan | None:
     if found := [node for node in nodes if node.facts.is_busy or layout.shard_of(node) is None]:
         return Plan(State.WAITING, f"slots or roles are changing at {listed(found)}")
     if found := [node for node in nodes if _is_awaited(layout, node)]:
+        if layout.is_durable and not (found[0].facts.may_lead or found[0].is_primary):
+            text = f"{found[0].label} {_NO_FAILOVER}, so it cannot be a member of its durable shard"
+            return Plan(State.BLOCKED, text)
         return Plan(State.WAITING, f"no whole copy yet at {listed(found)}")
     if found := at_work(nodes):
         text = f"a client has changed the cluster at {listed(found)} in the last ten minutes"
@@ -334,7 +344,9 @@ def _shrink(layout: Layout, view: View) -> Options:
     for kept in layout.kept:
         for node in () if layout.is_active(kept.primary) else kept.active:
             reason = f"takes the lead from {kept.primary.label}, which is a spare"
-            yield do(Verb.LEAD, node, reason, kept.primary, parties=[kept.primary])
+            option = do(Verb.LEAD, node, reason, kept.primary, parties=[kept.primary])
+            text = f"{kept.primary.label} is a spare, but its replica {node.label} {_NO_FAILOVER}"
+            yield option if node.facts.may_lead else Plan(State.BLOCKED, text)
     surplus = _surplus_shards(layout)
     if surplus:
         yield _drain(layout, view, surplus[0])

@@ -13,6 +13,7 @@ from zlib import crc32
 from ...slots.address import Address
 from ...slots.plan_shape import View, next_step
 from ...slots.shape import Facts, Member, Plan, Presence, Refusal, Shape, State, Step, Verb
+from ..epochs import MAX_LEAP
 from ..inputs import LinkId
 from ..messages import NodeId
 from .consent import Promise, Round, has_consent
@@ -120,7 +121,7 @@ class Planner:
     def warnings(self) -> list[str]:
         declaration = self.declaration
         found = [] if declaration is None else self.search.strangers(declaration, self._peers)
-        return [*self.plan.warnings, *found]
+        return [*self.plan.warnings, *found, *filter(None, [self.search.split])]
 
     def needed_names(self) -> list[str] | None:
         """The nodes that have data, or may be about to get some; None if that is not known."""
@@ -151,7 +152,9 @@ class Planner:
                 self._statuses[sender] = (link_id, message)
                 self._changed_ids.add(sender)
                 ours = self.declaration
-                if ours is None or message.declaration.is_newer_than(ours):
+                # At the greatest version, no shape could be set, saved or sent any more.
+                is_sane = message.declaration.version <= (ours.version if ours else 0) + MAX_LEAP
+                if is_sane and (ours is None or message.declaration.is_newer_than(ours)):
                     self._adopt(message.declaration)
             case Proposal(step=None):
                 self._proposals.pop(sender, None)

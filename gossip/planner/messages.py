@@ -30,6 +30,8 @@ class Probe(NamedTuple):
     sent_at: int
     #: Whether the sender asks for consent to found a cluster.
     would_found: bool = False
+    #: Whether the sender knows this address only because it was probed from there.
+    is_in_return: bool = False
 
 
 class Identity(NamedTuple):

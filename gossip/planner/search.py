@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 from ...slots.address import Address
 from ...slots.shape import Plan, State, natural_order
+from ..epochs import MAX_LEAP
 from ..messages import NodeId
 from .consent import Promise, is_bound_to_other
 from .host import Host, Peer, Settings
@@ -23,6 +24,8 @@ from .messages import Declaration, Identity, Probe
 #: How often names are looked up, and addresses probed, while anything is amiss, and otherwise.
 EAGER_MS: Final = 1_000
 IDLE_MS: Final = 10_000
+#: Longer than the DNS is usually cached.
+SPLIT_MS: Final = 30_000
 #: A limit, because any program can send probes.
 _CALLERS_MAX: Final = 2_048
 
@@ -66,6 +69,10 @@ class Search:
         self._problem = "the names of cluster-join have not been looked up yet"
         #: The addresses of nodes that have probed this one, and until when to try them.
         self._callers: dict[Address, int] = {}
+        #: Nodes of another cluster whose names lead here, as ours lead to them, and since when.
+        self._rivals: dict[Address, int] = {}
+        #: Why clients would reach two clusters by one name; None if nothing proves that.
+        self.split: str | None = None
         self._own: set[Address] = set()
         self._answers: dict[Address, Answer] = {}
         self._probed_at: dict[Address, int] = {}
@@ -88,9 +95,10 @@ class Search:
     ) -> Identity:
         """Answer a probe. Its sender is not authenticated, so it only gets probed in turn."""
         timeout_ms = self.settings.timeout_ms
-        is_other = sender != self._host.node_id
-        if is_other and (address in self._callers or len(self._callers) < _CALLERS_MAX):
-            self._callers[address] = now + 2 * timeout_ms
+        # Or two strangers would go on probing each other for ever.
+        is_caller = sender != self._host.node_id and not probe.is_in_return
+        if is_caller and (address in self._callers or len(self._callers) < _CALLERS_MAX):
+            self._callers[address] = now + 2 * timeout_ms + (0 if ours is None else IDLE_MS)
         consents = probe.would_found and ours is None and not self._clusters(self._answers)
         consents = consents and self._promise.give(sender, now, timeout_ms)
         return Identity(probe.sent_at, self.settings.name, ours, consents)
@@ -120,7 +128,8 @@ class Search:
         # A member that answers, but sends no status, may have forgotten this node.
         linked = [peer.address for peer in peers.values() if peer.link_id is not None]
         wanted = [each for each in self._addresses(now, linked, pause_ms) if each not in heard]
-        self._probe(wanted, pause_ms, now)
+        self._probe(wanted, pause_ms, now, linked)
+        self._look_for_split(self._strangers(declaration, peers), now)
         for address, answer in self._answers.items():
             peer = peers.get(answer.node_id)
             is_new = self._met_at.get(address) != answer.identity.sent_at
@@ -130,12 +139,33 @@ class Search:
                     self._host.meet(address, answer.node_id)
         return bool(wanted)
 
+    def _strangers(self, declaration: Declaration, peers: Mapping[NodeId, Peer]) -> list[Address]:
+        return [
+            address
+            for address, answer in self._answers.items()
+            if answer.identity.declaration is not None and not is_ours(answer, declaration, peers)
+        ]
+
+    def _look_for_split(self, strangers: list[Address], now: int) -> None:
+        """A stranger at an old address must not take a healthy cluster out of service.
+
+        So it only counts if its own names lead here, too, and both have outlasted any cache.
+        """
+        mutual = [each for each in strangers if each in self._named and each in self._callers]
+        self._rivals = {address: self._rivals.get(address, now) for address in mutual}
+        rival = next((each for each in mutual if now - self._rivals[each] >= SPLIT_MS), None)
+        self.split = None
+        if rival is not None:
+            self.split = (
+                f"cluster-join leads to two clusters: this one, and that of {_text(rival)}; stop "
+                "the nodes of one, or give it a name of its own"
+            )
+
     def strangers(self, declaration: Declaration, peers: Mapping[NodeId, Peer]) -> list[str]:
         """A warning for each address at which a node of another cluster answers."""
         return [
-            f"{answer.identity.name} at {_text(address)} belongs to another cluster"
-            for address, answer in self._answers.items()
-            if answer.identity.declaration is not None and not is_ours(answer, declaration, peers)
+            f"{self._answers[each].identity.name} at {_text(each)} belongs to another cluster"
+            for each in self._strangers(declaration, peers)
         ]
 
     # ---- a blank node ----
@@ -159,7 +189,8 @@ class Search:
             answer = self._answers[address]
             is_fresh = now - answer.identity.sent_at <= self.settings.timeout_ms // 2
             # The node that has our consent may be founding another cluster at this moment.
-            if is_fresh and not is_bound_to_other(self._promise, answer.node_id, now):
+            is_usable = is_fresh and declaration.version <= MAX_LEAP
+            if is_usable and not is_bound_to_other(self._promise, answer.node_id, now):
                 self._host.save(declaration)
                 return declaration
         if found:
@@ -234,7 +265,9 @@ class Search:
         found = {**self._named, **self._callers, **dict.fromkeys(others)}
         return [address for address in found if address not in self._own]
 
-    def _probe(self, addresses: list[Address], pause_ms: int, now: int) -> None:
+    def _probe(
+        self, addresses: list[Address], pause_ms: int, now: int, linked: Collection[Address] = ()
+    ) -> None:
         """Probe those that are due, and forget all about other addresses."""
         probed = self._probed_at
         self._probed_at = probed = {each: probed[each] for each in addresses if each in probed}
@@ -254,4 +287,5 @@ class Search:
         self._allowance = (until, max(0, count - len(due)))
         for address in due[:count]:
             probed[address] = now
-            self._host.probe(address, Probe(now))
+            is_known = address in self._named or address in linked
+            self._host.probe(address, Probe(now, is_in_return=not is_known))

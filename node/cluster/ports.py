@@ -58,6 +58,9 @@ class Planning(Protocol):
     def is_replica_lacking(self) -> bool:
         """Whether a shard has only one copy, although all nodes seem to be in their places."""
 
+    def maybe_split(self) -> str | None:
+        """Why clients would reach two clusters by one name; None if nothing proves that."""
+
     def tick(self) -> None: ...
 
     def wake(self) -> None:

@@ -36,6 +36,7 @@ def condition(
     return found._replace(
         is_idle_spare=planning is not None and planning.is_idle_spare,
         is_replica_lacking=planning is not None and planning.is_replica_lacking,
+        split=None if planning is None else planning.maybe_split(),
         has_slots=bool(primary.mask),
         may_lack_data=is_waiting and (state.must_compare_data or primary.lacks_data),
         may_be_replaced=is_waiting and (is_unheard or state.is_in_minority),

@@ -148,6 +148,9 @@ class NodePlanning:
     def is_replica_lacking(self) -> bool:
         return self._planner.plan.lacks_replica
 
+    def maybe_split(self) -> str | None:
+        return self._planner.search.split
+
     def shape_fields(self) -> dict[str, object]:
         declaration = self._planner.declaration
         shape = None if declaration is None else declaration.shape
@@ -173,11 +176,12 @@ class NodePlanning:
 
     def info_fields(self) -> list[tuple[str, int | str]]:
         plan = self._planner.plan
+        is_pending = plan.state not in (State.DONE, State.OFF)
         return [
             ("cluster_shape", self._shape_text()),
             ("cluster_plan_state", plan.state.value),
             ("cluster_plan_reason", plan.reason),
-            ("cluster_plan_pending", int(plan.state not in (State.DONE, State.OFF))),
+            ("cluster_plan_pending", int(is_pending or self.maybe_split() is not None)),
             ("cluster_plan_steps", self._host.step_count),
             ("cluster_plan_given_up_slots", self._host.given_up_slot_count),
         ]

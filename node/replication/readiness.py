@@ -28,6 +28,8 @@ class Condition(NamedTuple):
     may_be_replaced: bool = False
     #: Why it does not count as a member of its durable shard.
     durable_problem: str | None = None
+    #: Why clients would reach two clusters by one name.
+    split: str | None = None
 
 
 def maybe_unready(node: Condition) -> str | None:
@@ -39,6 +41,8 @@ def maybe_unready(node: Condition) -> str | None:
         return "the node is shutting down"
     if node.is_loading:
         return LOADING
+    if node.split is not None:
+        return node.split
     if node.is_replica_lacking and (node.is_idle_spare or node.link_state is not None):
         # Some node must say so. Primaries do not, or clients might be left without any.
         return "another shard has only one copy until the plan has been carried out"

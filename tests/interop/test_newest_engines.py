@@ -399,3 +399,25 @@ def test_groups_count_what_they_have_not_read_as_redis_8_does(
                     client.call(*steps[-1])
                 seen = [client.call("XINFO", "GROUPS", "s") for client in (ours, theirs)]
                 assert seen[0] == seen[1], steps
+
+
+def test_nodes_with_cluster_join_leave_a_mixed_cluster_as_it_is(engine: Engine) -> None:
+    def plan(node: Node) -> str:
+        return "{cluster_plan_state}: {cluster_plan_reason}".format(**node.info("cluster"))
+
+    def pong_count() -> int:
+        return int(theirs.cluster_info()["cluster_stats_messages_pong_sent"])
+
+    with (
+        running(clustrio=2, formed=False, options={"cluster-join": "127.0.0.1:1"}) as ours,
+        running(redis=1, formed=False) as (theirs,),
+    ):
+        form([*ours, theirs])
+        wait_for(lambda: all(plan(node).startswith("off") for node in ours))
+        ours[0].call("CLUSTER", "SHAPE", 1, 1)
+        waiting = f"waiting: no status from {theirs.node_id[:8]}"
+        wait_for(lambda: all(plan(node).startswith(waiting) for node in ours))
+        count = pong_count()
+        wait_for(lambda: pong_count() > count + 6)
+        assert [node.info("cluster")["cluster_plan_steps"] for node in ours] == ["0", "0"]
+        assert all(node.is_ok() and node.own_line().slots for node in (*ours, theirs))

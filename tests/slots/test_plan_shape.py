@@ -87,3 +87,14 @@ def test_a_shard_without_a_replica_is_noted_unless_a_node_shows_that_by_itself()
 
 def test_the_plan_warns_of_votes_that_cannot_be_spread() -> None:
     assert "2 of 4 primaries are in a" in plan(cluster(4), shards=4).warnings[0]
+
+
+def test_no_step_promotes_a_replica_that_is_not_to_fail_over() -> None:
+    first, *others = cluster(3, may_lead=False)
+    heir = blank("n-0")._replace(primary_id="0", facts=first.facts)
+    gone = [first._replace(presence=Presence.LONG_SILENT), *others, heir]
+    for found in map(plan, (gone, [first._replace(name="n-9"), *others, heir])):
+        assert (found.state, found.step) == (State.BLOCKED, None)
+        assert "has cluster-replica-no-failover" in found.reason
+    moved = others[0]._replace(facts=first.facts)
+    assert plan([first, moved, *others[1:]]).step is None
