@@ -71,7 +71,7 @@ class ShardMembers:
         self._shard = shard
         self._cluster = cluster
         self._ticks = 0
-        self._no_witness_until = 0
+        self._no_witness_until = self._ask_at = 0
         #: Slots that an operator has assigned to this primary, and that are in no record yet.
         self._added = 0
         #: The nodes that are to leave, and the one that is to be the witness, with the time when
@@ -233,7 +233,8 @@ class ShardMembers:
         if best := next((node.node_id for node in nodes if node.node_id in offers), None):
             if self._change(Appoint(best), f"{best} is its witness") is None:
                 offers.clear()
-        elif is_urgent or self._ticks % _ASK_TICKS == 0:
+        elif is_urgent or self._ticks >= self._ask_at:
+            self._ask_at = self._ticks + _ASK_TICKS
             for node in nodes[:_ASKED_MAX]:
                 self._shard.bus.post(node.node_id, WitnessWanted())
 
