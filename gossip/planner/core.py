@@ -121,7 +121,7 @@ class Planner:
     def warnings(self) -> list[str]:
         declaration = self.declaration
         found = [] if declaration is None else self.search.strangers(declaration, self._peers)
-        return [*self.plan.warnings, *found, *filter(None, [self.search.split])]
+        return [*self.plan.warnings, *found]
 
     def needed_names(self) -> list[str] | None:
         """The nodes that have data, or may be about to get some; None if that is not known."""

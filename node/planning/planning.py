@@ -83,7 +83,7 @@ class NodePlanning:
         self._due_ms = 0
 
     def _log(self, now_ms: int) -> None:
-        plan, log = self._planner.plan, self._kernel.log
+        plan, log = self._shown_plan(), self._kernel.log
         if plan.reason != self._reason:
             self._reason, self._reason_since = plan.reason, now_ms
         is_lasting = plan.state is State.DONE or now_ms - self._reason_since >= _LOG_AFTER_MS
@@ -151,6 +151,11 @@ class NodePlanning:
     def maybe_split(self) -> str | None:
         return self._planner.search.split
 
+    def _shown_plan(self) -> Plan:
+        """Two clusters under one name go on with their steps, but people must hear of them."""
+        plan, split = self._planner.plan, self.maybe_split()
+        return plan if split is None else plan._replace(state=State.BLOCKED, reason=split)
+
     def shape_fields(self) -> dict[str, object]:
         declaration = self._planner.declaration
         shape = None if declaration is None else declaration.shape
@@ -162,7 +167,7 @@ class NodePlanning:
         }
 
     def plan_fields(self) -> dict[str, object]:
-        plan = self._planner.plan
+        plan = self._shown_plan()
         return {
             "state": plan.state.value,
             "reason": plan.reason,
@@ -175,13 +180,12 @@ class NodePlanning:
         }
 
     def info_fields(self) -> list[tuple[str, int | str]]:
-        plan = self._planner.plan
-        is_pending = plan.state not in (State.DONE, State.OFF)
+        plan = self._shown_plan()
         return [
             ("cluster_shape", self._shape_text()),
             ("cluster_plan_state", plan.state.value),
             ("cluster_plan_reason", plan.reason),
-            ("cluster_plan_pending", int(is_pending or self.maybe_split() is not None)),
+            ("cluster_plan_pending", int(plan.state not in (State.DONE, State.OFF))),
             ("cluster_plan_steps", self._host.step_count),
             ("cluster_plan_given_up_slots", self._host.given_up_slot_count),
         ]

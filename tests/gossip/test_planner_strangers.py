@@ -1,11 +1,11 @@
 """What a planner makes of nodes of another cluster, and of absurd news."""
 
-from typing import Final
-from unittest.mock import Mock
+from types import SimpleNamespace
+from typing import Final, cast
 
 from clustrio.gossip.planner.consent import Promise
 from clustrio.gossip.planner.core import Planner
-from clustrio.gossip.planner.host import Settings
+from clustrio.gossip.planner.host import Host, Settings
 from clustrio.gossip.planner.messages import Declaration, Probe, Status
 from clustrio.gossip.planner.search import IDLE_MS, SPLIT_MS, Search
 from clustrio.slots.address import Address
@@ -14,12 +14,17 @@ from clustrio.slots.shape import Facts, Shape
 SETTINGS: Final = Settings("name", Shape(1, 0), 15_000, 300_000)
 
 
+def host_with(**parts: object) -> Host:
+    """The test gives the addresses itself, and nothing restarts."""
+    return cast("Host", SimpleNamespace(look_up=lambda: None, save=lambda _: None, **parts))
+
+
 class TwoClusters:
     """Each has one node, whose id is its host."""
 
     def __init__(self) -> None:
         self.now = 0
-        hosts = {name: Mock(node_id=name, probe=self._probe) for name in "ab"}
+        hosts = {name: host_with(node_id=name, probe=self._probe) for name in "ab"}
         self.searches = {name: Search(host, Promise(), SETTINGS) for name, host in hosts.items()}
 
     def _probe(self, address: Address, probe: Probe) -> None:
@@ -53,7 +58,7 @@ def test_two_clusters_under_one_name_are_not_ready_until_that_ends() -> None:
 
 
 def test_a_shape_whose_version_leaves_no_room_for_another_is_ignored() -> None:
-    planner = Planner(Mock(), SETTINGS, Declaration(1, "a", "c", None), 0)
+    planner = Planner(host_with(), SETTINGS, Declaration(1, "a", "c", None), 0)
     for version, adopted in (((1 << 63) - 1, 1), (1000, 1000)):
         status = Status("n", Declaration(version, "b", "c", None), "b", 0, True, Facts())
         planner.receive("b", 1, status, 0)

@@ -9,12 +9,7 @@ from hypothesis import strategies as st
 
 from clustrio.slots.address import Address
 from clustrio.slots.hashing import SLOT_COUNT
-from clustrio.slots.plan_create import (
-    CreatePlan,
-    PlannedReplica,
-    plan_create,
-    slot_ranges,
-)
+from clustrio.slots.plan_create import CreatePlan, PlannedReplica, plan_create, slot_ranges
 from clustrio.slots.plan_moves import PlanError
 from clustrio.slots.shape import Place
 

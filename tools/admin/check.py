@@ -77,7 +77,7 @@ def _add_plan(cluster: Cluster, problems: list[Problem], advice: list[Problem]) 
     if plan.is_pending:
         steps = "see how that goes on with: clustrio cluster shape --wait"
         problems.append(Problem("plan", f"{plan.state}: {plan.reason}", way_out=steps))
-    steps = "spread the nodes over three zones or machines, and give each shard a replica"
+    steps = "use three zones or machines, replicas, and a name that leads to no other cluster"
     advice += [Problem("plan", text, way_out=steps) for text in plan.warnings]
 
 
