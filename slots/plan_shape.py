@@ -355,6 +355,8 @@ def _shrink(layout: Layout, view: View) -> Options:
         yield from swap(layout)
     for node in reversed(layout.present):
         shard = layout.shard_of(node)
+        if layout.is_idle_spare(node) and node.facts.membership.member_ids:
+            yield leave(layout, node, "is a spare, and ends its empty durable shard")
         if node.is_primary or shard is None or shard in surplus:
             continue
         if shard.primary.slots and not is_surplus(layout, shard, node):
@@ -383,10 +385,11 @@ def _drain(layout: Layout, view: View, shard: Shard) -> Plan:
     limits = [each.primary.facts.limit_bytes for each in layout.kept]
     used = sum(node.facts.used_bytes for node in layout.present if node.slots)
     if all(limits) and used > min(limits) * len(limits):
+        subject = "one shard has" if len(limits) == 1 else f"{len(limits)} shards have"
         return Plan(
             State.BLOCKED,
-            f"{len(limits)} shards have no room for {used >> 20} MB; raise maxmemory, or set a "
-            "shape with more shards",
+            f"{subject} no room for {used >> 20} MB; raise maxmemory, or set a shape with more "
+            "shards",
         )
     moves = plan_drain(_primaries([*layout.kept, shard]), shard.primary.node_id)
     return _move(layout, view, moves, "its shard is to be removed")

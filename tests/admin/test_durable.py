@@ -78,6 +78,7 @@ def test_a_pair_with_a_witness_survives_the_loss_of_any_node() -> None:
     pair = [primary(2, members=2, witness=1), member(2, members=2, witness=1, slave_repl_offset=9)]
     assert not shard(*pair).is_at_risk
     assert durable_shards([SeenNode("n1", "id1", None, {"role": "master"})]) == []
+    assert durable_shards([SeenNode("spare", "id1", None, {"durable": "1"}, has_slots=False)]) == []
 
 
 def test_a_replica_that_is_no_member_is_named_unless_it_wants_to_be_none() -> None:

@@ -43,6 +43,7 @@ def test_durable_shards_shrink_heal_and_grow(tmp_path: Path) -> None:
             fleet.settle()
             fleet.assert_shape(1, 3)
             assert fleet.servers[3].client.dbsize() == 0
+            wait_for(lambda: fleet.command("check").code == 0)
             primary = fleet.shards()[0][0]
             primary.lose_disk()
             primary.start()

@@ -21,6 +21,7 @@ class SeenNode:
     info: Mapping[str, str]
     #: Whether it has `cluster-replica-no-failover yes`, and so is not meant to be a member.
     never_fails_over: bool = False
+    has_slots: bool = True
 
     def number(self, field: str) -> int:
         """A field of INFO; 0 if it is missing."""
@@ -112,9 +113,14 @@ def durable_shards(nodes: Iterable[SeenNode]) -> list[DurableShard]:
     groups: dict[str, list[SeenNode]] = {}
     for node in sorted(nodes, key=lambda node: node.primary_id is not None):
         groups.setdefault(node.primary_id or node.node_id, []).append(node)
-    return [
-        _shard(group) for group in groups.values() if any(node.number("durable") for node in group)
-    ]
+    return [_shard(group) for group in groups.values() if _is_shard(group)]
+
+
+def _is_shard(group: Sequence[SeenNode]) -> bool:
+    """An empty primary, such as a spare, begins none until it gets slots or a replica."""
+    first = group[0]
+    is_idle = len(group) == 1 and not (first.primary_id or first.has_slots)
+    return not is_idle and any(node.number("durable") for node in group)
 
 
 def _shard(group: Sequence[SeenNode]) -> DurableShard:

@@ -107,7 +107,14 @@ def shards_in(nodes: Sequence[Member], samples: Mapping[str, Sample | None]) -> 
         info = {} if sample is None else sample.info
         line = node.line
         seen.append(
-            SeenNode(node.name, node.node_id, line.primary_id, info, "nofailover" in line.flags)
+            SeenNode(
+                node.name,
+                node.node_id,
+                line.primary_id,
+                info,
+                "nofailover" in line.flags,
+                bool(line.slots),
+            )
         )
     return durable_shards(seen)
 

@@ -89,7 +89,12 @@ def ask(port: int) -> tuple[NodeStatus, SeenNode]:
     state = "ok" if b"cluster_state:ok" in info else "fail"
     primary_id = own[3] if role == "replica" else None
     seen = SeenNode(
-        name, own[0], primary_id, fields_of(replication.decode()), "nofailover" in own[2]
+        name,
+        own[0],
+        primary_id,
+        fields_of(replication.decode()),
+        "nofailover" in own[2],
+        len(own) > 8,
     )
     return NodeStatus(port, role, state, " ".join(own[8:])), seen
 
