@@ -157,6 +157,12 @@ def test_an_empty_node_takes_the_slots_of_the_former_one_if_no_copy_is_left() ->
     assert (story.fault_of(1), story.slots_of(1).text()) == (None, THIRDS[0])
 
 
+def test_no_data_is_said_to_be_copied_from_a_node_that_is_gone() -> None:
+    story = wiped(0)
+    (event,) = story.decided(2, "id2", "BecameReplica", {"primary": "id1", "reason": "COMMAND"})
+    assert sentence(event) == "node 2 follows node 1 now"
+
+
 def test_a_node_that_lags_behind_does_not_bring_the_old_shape_back() -> None:
     story = cluster()
     story.plan = plan("done")

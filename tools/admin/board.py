@@ -27,6 +27,8 @@ _GAP: Final = 2
 _FULL_BAR_MIN: Final = 20.0
 #: The minimum height for showing the notes.
 _TALL: Final = 15
+#: The minimum width for listing all keys; `?` lists them anyway.
+_WIDE: Final = 90
 #: A durable shard without a majority.
 _NO_LEASE: Final = "no lease"
 ACTIONS: Final = {"k": "kill", "p": "pause", "r": "restart"}
@@ -346,7 +348,8 @@ class Board:
         if self.message:
             return painted_cell(self.message[:width], "yellow")
         keys = ["↑↓ select", "k kill", "p pause", "r restart"] if self.can_act else ["↑↓ select"]
-        keys += ["w wipe", "+- shards"] if self.can_act and self.plan is not None else []
+        if self.can_act and self.plan is not None:
+            keys += ["w wipe", "+- shards"] if width >= _WIDE else ["w wipe"]
         keys += [f"/ filter: {self.query}" if self.query else "/ filter", "? help", "q quit"]
         for gap in ("   ", "  ", " "):
             text = gap.join(keys)

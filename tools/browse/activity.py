@@ -125,12 +125,13 @@ class Activity:
         return None
 
     def _zones_of(self, nodes: Sequence[Node]) -> Json:
-        self._zones = {
-            node: self._zones.get(node) or node.info("server").get("availability_zone", "")
-            for node in nodes
-        }
-        names = sorted(set(self._zones.values()) - {""})
-        return {name: [it.ordinal for it in nodes if self._zones[it] == name] for name in names}
+        for node in nodes:
+            if node not in self._zones:
+                self._zones[node] = node.info("server").get("availability_zone", "")
+        # A node that is silent now stays where it was.
+        zones = [(self._zones.get(node, ""), node.ordinal) for node in self._nodes.members]
+        names = sorted({name for name, _ in zones if name})
+        return {name: [number for zone, number in zones if zone == name] for name in names}
 
     def _ask(self, node: Node) -> _Look | None:
         if time.monotonic() > self._slow.get(node, (0, None))[0] + _SLOW_PERIOD_S:

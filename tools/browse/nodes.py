@@ -100,7 +100,9 @@ class Node(Connection):
         self.lock = threading.RLock()
         self._budget = threading.Lock()
         self._batch_count = 0
-        self._is_idle, self._checked_at_s = False, 0.0
+        #: Neither is known before the second look.
+        self._is_idle = self._is_busy = False
+        self._checked_at_s = 0.0
         self._foreign_count: int | None = None
         self._worked_s = deque[float](maxlen=5)
         self._retry_at_s = self._rested_at_s = self._round_trip_s = 0.0
@@ -140,8 +142,7 @@ class Node(Connection):
     def _check_idle(self, now_s: float) -> bool:
         """Whether the node has had hardly any commands but ours, so that none has to wait."""
         passed_s = now_s - self._checked_at_s
-        is_busy = not self._is_idle and self._batch_count > _FIRST_BATCHES
-        if passed_s < (_BUSY_S if is_busy else _IDLE_CHECK_S):
+        if passed_s < (_BUSY_S if self._is_busy else _IDLE_CHECK_S):
             return self._is_idle
         with self.lock:
             (reply,) = self.replies([("INFO", "stats")])
@@ -151,6 +152,7 @@ class Node(Connection):
         # The count falls if the node refuses some of our commands, and then tells nothing.
         most = _IDLE_COMMANDS_MAX * max(1, passed_s)
         self._is_idle = count is not None and before is not None and abs(count - before) <= most
+        self._is_busy = not self._is_idle and (count is None or before is not None)
         return self._is_idle
 
     def _connect(self) -> Wire:

@@ -42,6 +42,10 @@ def _path(name: str) -> Path:
 def published(name: str, address: ControlAddress) -> Iterator[str]:
     """Let other programs of this user find a cluster; yields its name, which is unique."""
     _path(name).parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    for other in _names():
+        # A cluster that was killed has left its file, and its port answers again: it is ours.
+        if (found := _maybe_read(other)) is not None and found.url == address.url:
+            _path(other).unlink(missing_ok=True)
     chosen, number = name, 1
     while True:
         path = _path(chosen)

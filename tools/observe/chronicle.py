@@ -183,6 +183,8 @@ class Chronicle:
         """The last node was stopped for good."""
         number, node = self._nodes.popitem()
         del self._numbers[node.node_id]
+        for other in self._nodes.values():
+            other.replica_of = None if other.replica_of == number else other.replica_of
         return [_event(t, "left", n=number)]
 
     def moving(self, t: float, source: int, target: int, total: int) -> list[Event]:
@@ -354,7 +356,8 @@ class Chronicle:
         node.replica_of, node.is_copying, node.heir = primary.number, True, None
         why = "replaced" if was_primary else "sibling"
         if fields["reason"] == "COMMAND":
-            why = "ordered" if self.plan is None else "planned"
+            # To take the slots of a lost shard, a node follows its primary for a moment.
+            why = "ordered" if self.plan is None else "planned" if primary.answers else "sibling"
         return [_event(t, "role", n=node.number, of=primary.number, why=why)]
 
     def _taken(self, t: float, by: KnownNode, fields: Fields) -> list[Event]:

@@ -126,7 +126,10 @@ const CHANGES = {
     const shard = newShard(s);
     s.all.set(e.n, fresh({ n: e.n, id: e.id, addr: e.addr, zone: e.zone, of: null, shard, fault: null, copying: false, ...isNew }));
   },
-  left: (s, e) => s.all.delete(e.n),
+  left(s, e) {
+    s.all.delete(e.n);
+    for (const x of s.all.values()) if (x.of === e.n) x.of = null;
+  },
   role(s, e, x) {
     const shard = e.of === null ? newShard(s) : s.all.get(e.of).shard;
     Object.assign(x, { of: e.of, shard, copying: e.of !== null });
