@@ -42,6 +42,12 @@ def test_a_sound_cluster_is_called_so(cluster: LocalCluster) -> None:
     }
 
 
+def test_a_name_only_leads_to_the_cluster(cluster: LocalCluster) -> None:
+    """It may have the addresses of all nodes, so it must not stand for the first that answers."""
+    document = admin("check", f"127.1:{cluster.nodes[0].port}", "--json").must().document
+    assert document["primaries"] == [node.address for node in cluster.nodes[:3]]
+
+
 def test_info_counts_keys_slots_and_replicas(cluster: LocalCluster) -> None:
     place = cluster.nodes[5].address
     document = admin("info", place, "--json").must().document

@@ -7,7 +7,7 @@ counts only if it does not answer.
 
 from collections.abc import Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from typing import Final
 
 from attrs import define, evolve, field
@@ -88,7 +88,18 @@ class Cluster(AbstractContextManager["Cluster"]):
         self.seed = seed
         self.nodes: list[Member] = []
         self._connections: dict[Address, Connection] = {}
+        self._pin_seed()
         self.refresh()
+
+    def _pin_seed(self) -> None:
+        """A name or a load balancer may lead to another node each time: use the node's address."""
+        own = own_line(ask_lines(self.connection(self.seed)))
+        # Only the given address may be reachable, as through a tunnel.
+        if own.address.host != self.seed.host and self.seed.host != "localhost":
+            with suppress(AdminError):
+                direct = self.connection(own.address, is_hopeless=True)
+                if own_line(ask_lines(direct)).node_id == own.node_id:
+                    self.seed = own.address
 
     # --- looking ------------------------------------------------------------------------------
 
