@@ -46,7 +46,6 @@ _DEBIAN: Final = {
     "openssl": "openssl",
 }
 _LOGS: Final = ROOT / "build" / "kubernetes"
-_KEY_COUNT: Final = 60_000
 _FAILURES: Final = (AssertionError, AdminError, OSError, subprocess.SubprocessError)
 
 
@@ -85,7 +84,7 @@ class _Run:
 
     def suite(self, name: str, scenarios: Sequence[Scenario | None]) -> None:
         """None stands for a new installation. After a failure, there is one, too."""
-        trial, is_usable = Trial(self._release, _KEY_COUNT, self._report), False
+        trial, is_usable = Trial(self._release, self._report), False
         for scenario in scenarios:
             title = "install" if scenario is None else scenario.__name__
             print(f"{time.strftime('%X')} {name}: {title}", flush=True)

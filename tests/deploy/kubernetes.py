@@ -83,7 +83,6 @@ class Release:
             "durable": json.dumps(setup.is_durable),
             "persistence.enabled": json.dumps(setup.has_volumes),
             "resources.limits.memory": "256Mi",
-            "resources.requests.cpu": "100m",
             "backup.destination": "s3://backups/cache",
             "backup.existingSecret": STORE_SECRET,
         }
@@ -236,7 +235,8 @@ class Release:
         variables += [] if has_secret else [{"name": "CLUSTER_SECRET", "value": "another" * 3}]
         command = "clustrio-node --cluster-join 127.0.0.1 --cluster-shards 1 --cluster-replicas 0"
         container = {"name": "node", "image": self._namespace.image, "command": command.split()}
-        spec = {"nodeName": pod.machine, "containers": [{**container, "env": variables}]}
+        container |= {"env": variables, "resources": {"requests": {"cpu": "250m"}}}
+        spec = {"nodeName": pod.machine, "containers": [container]}
         self._kubectl("cordon", "--selector=kubernetes.io/hostname")
         try:
             self.delete([number])

@@ -189,7 +189,7 @@ def backup(trial: Trial) -> None:
     def raise_counters(is_over: threading.Event) -> None:
         nonlocal longest_s
         with trial.client(timeout_s=60) as client:
-            while not is_over.wait(0.001):
+            while not is_over.wait(trial.pause_s / 5):
                 for key in (FIRST, SECOND):
                     began = time.monotonic()
                     client.call(key, ["INCR", key])
@@ -201,7 +201,7 @@ def backup(trial: Trial) -> None:
         deployment.back_up()
     trial.time("longest pause", longest_s, 0.2)
     assert deployment.reshape(3, 1) == ""
-    other = Trial(deployment.another(), 0, print)
+    other = Trial(deployment.another(), print, key_count=0)
     try:
         other.deployment.install(Setup(2, 0))
         other.settle()

@@ -27,7 +27,6 @@ from .deployment import Deployment, Pod
 
 #: After this time, the writer asks other nodes whether its primary has been replaced.
 _WRITER_TIMEOUT_S: Final = 0.25
-_WRITER_PAUSE_S: Final = 0.005
 _WRITERS: Final = count()
 
 
@@ -58,11 +57,17 @@ class Trial:
     """A cluster under test."""
 
     def __init__(
-        self, deployment: Deployment, key_count: int, report: Callable[[Figure], object]
+        self,
+        deployment: Deployment,
+        report: Callable[[Figure], object],
+        key_count: int = 60_000,
+        pause_s: float = 0.005,
     ) -> None:
         self.deployment = deployment
         self.keys = [f"key:{number}" for number in range(key_count)]
         self._report = report
+        #: Between the writes of a client.
+        self.pause_s = pause_s
 
     def count(self, name: str, value: int, limit: int | None = 0, detail: str = "") -> None:
         self._report(Figure(name, value, limit, detail=detail))
@@ -199,7 +204,7 @@ class Trial:
         It should hardly notice what `is_planned`. A crash `may_lose` its last writes.
         """
         with self.client() as client:
-            with running(lambda is_over: client.work(next(_WRITERS), is_over, _WRITER_PAUSE_S)):
+            with running(lambda is_over: client.work(next(_WRITERS), is_over, self.pause_s)):
                 wait_for(lambda: client.acknowledged)
                 yield client
                 self.settle()

@@ -32,7 +32,16 @@ install -m 600 /dev/stdin "$KUBECONFIG" <<END
  users: [{name: admin, user: {token: "$token"}}],
  contexts: [{name: here, context: {cluster: here, user: admin}}]}
 END
-printf '.:53 {\n kubernetes cluster.local {\n  kubeconfig %s here\n }\n}\n' "$KUBECONFIG" >"$SANDBOX/Corefile"
+# As usual, answers are cached, and their addresses are shuffled.
+cat >"$SANDBOX/Corefile" <<END
+.:53 {
+    kubernetes cluster.local {
+        kubeconfig $KUBECONFIG here
+    }
+    cache 30
+    loadbalance
+}
+END
 
 echo "starting Kubernetes"
 daemon etcd --data-dir etcd --unsafe-no-fsync
