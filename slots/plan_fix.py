@@ -192,13 +192,29 @@ def plan_fix(
     repairs = []
     for slot in diagnosis.open_slots:
         repairs.append(_Slot.of(slot, primaries).repair_open())
-    for slot in diagnosis.uncovered:
-        repair = _Slot.of(slot, primaries).repair_uncovered(slot_counts)
-        slot_counts[repair.owner_id] += 1
-        repairs.append(repair)
+    repairs += _cover(diagnosis.uncovered, primaries, slot_counts)
     for slot in diagnosis.disputed:
         repairs.append(_Slot.of(slot, primaries).repair_disputed())
     return FixPlan(tuple(repairs))
+
+
+def _cover(
+    slots: SlotSet, primaries: Sequence[NodeView], slot_counts: dict[str, int]
+) -> list[SlotRepair]:
+    """Slots without keys even out the nodes; each node gets neighbouring ones."""
+    repairs, empty, owner_ids = [], [], []
+    for slot in slots:
+        repair = _Slot.of(slot, primaries).repair_uncovered(slot_counts)
+        slot_counts[repair.owner_id] += 1
+        if repair.case is Case.UNCOVERED_WITHOUT_KEYS:
+            empty.append(repair)
+            owner_ids.append(repair.owner_id)
+        else:
+            repairs.append(repair)
+    for repair, owner_id in zip(empty, sorted(owner_ids), strict=True):
+        take = TakeSlot(owner_id, repair.slot, repair.case.value)
+        repairs.append(SlotRepair(repair.slot, repair.case, owner_id, (take,)))
+    return repairs
 
 
 @frozen

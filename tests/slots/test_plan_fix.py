@@ -175,7 +175,7 @@ def test_uncovered_slots_are_spread_over_the_nodes() -> None:
     plan = plan_fix([NodeView("a"), NodeView("b")])
     owners = [repair.owner_id for repair in plan.repairs]
     assert len(owners) == len(plan.actions()) == SLOT_COUNT
-    assert owners.count("a") == owners.count("b") == SLOT_COUNT // 2
+    assert owners == ["a"] * (SLOT_COUNT // 2) + ["b"] * (SLOT_COUNT // 2)
 
 
 def test_disagreements_are_named() -> None:

@@ -6,6 +6,7 @@ A node that is still alive would come back by gossip after a minute: shut it dow
 
 import argparse
 
+from .diagnosis import shards_of
 from .failures import AdminError, ReplyError
 from .options import access_of, add_action, seed_address
 from .screen import Report, Screen, count
@@ -29,18 +30,25 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
     with Cluster(seed_address(seed), access_of(options)) as cluster:
         node_id = _node_id(cluster, word)
         node = next((each for each in cluster.nodes if each.node_id == node_id), None)
-        if node is not None and node.line.slots:
+        slots = count(len(node.line.slots), "slot") if node is not None and node.line.slots else ""
+        if node is not None and slots and (node.is_reachable or not shards_of(cluster)):
             raise AdminError(
-                f"{node.name} owns {count(len(node.line.slots), 'slot')}",
+                f"{node.name} owns {slots}",
                 "use 'clustrio cluster del-node', which drains it first; if it is lost with its "
                 "slots: 'clustrio cluster fix --fix-with-unreachable-primaries'",
             )
         if node is not None and node.is_reachable and not options.dry_run:
             screen.confirm(_question(cluster, node), is_agreed=options.yes)
+        elif node is not None and slots and not options.dry_run:
+            # Durable shards take no slots from a node that they still know.
+            question = f"{node.name} owns {slots}. Are their keys lost for good?"
+            screen.confirm(question, is_agreed=options.yes)
         others = [each.name for each in cluster.reachable if each.node_id != node_id]
         screen.say(f"{count(len(others), 'node')} forget {node_id[:8]}")
         if not options.dry_run:
             forget_everywhere(cluster, node_id, options.timeout, screen)
+        if slots:
+            screen.say(f"next: give its {slots} to others with: clustrio cluster fix")
         fields = {"dry_run": options.dry_run, "id": node_id, "told": others}
         return Report(True, fields)
 

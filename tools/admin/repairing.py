@@ -6,6 +6,7 @@ the next one is planned from the state of the nodes at that time.
 """
 
 from collections.abc import Sequence
+from itertools import groupby
 from typing import Final
 
 import hiredis
@@ -73,6 +74,12 @@ def describe(action: plan_fix.Action, cluster: Cluster) -> str:
             return f"close slot {action.slot} on {name(action.node_id)}"
 
 
+def _maybe_taker(repair: plan_fix.SlotRepair) -> str | None:
+    """The node that takes the slot, if that is the whole repair."""
+    is_empty = repair.case is plan_fix.Case.UNCOVERED_WITHOUT_KEYS
+    return repair.owner_id if is_empty and len(repair.actions) == 1 else None
+
+
 @define
 class Repairer:
     cluster: Cluster
@@ -81,11 +88,18 @@ class Repairer:
 
     def carry_out(self, repairs: Sequence[plan_fix.SlotRepair]) -> None:
         with self.screen.progress("repairing", len(repairs)) as advance:
-            for repair in repairs:
-                self._drop_claims(repair)
-                for action in repair.actions:
-                    self._act(action)
-                advance(1, f"slot {repair.slot}")
+            for taker_id, group in groupby(repairs, _maybe_taker):
+                if taker_id is not None:
+                    # One new epoch for all: each costs every node a write to its disk.
+                    slots = [repair.slot for repair in group]
+                    self._take(self._node(taker_id), *slots)
+                    advance(len(slots), f"slot {slots[-1]}")
+                    continue
+                for repair in group:
+                    self._drop_claims(repair)
+                    for action in repair.actions:
+                        self._act(action)
+                    advance(1, f"slot {repair.slot}")
 
     def _drop_claims(self, repair: plan_fix.SlotRepair) -> None:
         if any(isinstance(action, plan_fix.TakeSlot) for action in repair.actions):
@@ -120,13 +134,19 @@ class Repairer:
                 node = self._node(action.node_id)
                 node.connection.call("CLUSTER", "SETSLOT", action.slot, "STABLE")
 
-    def _take(self, node: Member, slot: int) -> None:
+    def _take(self, node: Member, *slots: int) -> None:
+        stale = opened = slots
+        if len(slots) > 1:
+            # Each command would write nodes.conf.
+            owned = {slot for each in node.owners().values() for slot in each}
+            stale = tuple(slot for slot in slots if slot in owned) or slots
+            opened = tuple({*node.line.migrating, *node.line.importing} & set(slots))
         # In a transaction, so that the node never serves a slot that it hasn't claimed.
         commands: list[tuple[Argument, ...]] = [
             ("MULTI",),
-            ("CLUSTER", "DELSLOTS", slot),
-            ("CLUSTER", "ADDSLOTS", slot),
-            ("CLUSTER", "SETSLOT", slot, "STABLE"),
+            ("CLUSTER", "DELSLOTS", *stale),
+            ("CLUSTER", "ADDSLOTS", *slots),
+            *(("CLUSTER", "SETSLOT", slot, "STABLE") for slot in opened),
             ("CLUSTER", "BUMPEPOCH"),
             ("EXEC",),
         ]
