@@ -10,15 +10,18 @@
 FROM python:3.13 AS build
 COPY . /source
 RUN python -m venv --without-pip /opt/clustrio \
-    && CLUSTRIO_PURE=0 pip --python /opt/clustrio install --no-cache-dir "/source[all]"
+    && CLUSTRIO_PURE=0 pip --python /opt/clustrio install --no-cache-dir --no-compile "/source[all]"
 # The tests of numpy would add 4 MB, compressed.
 RUN find /opt/clustrio/lib/*/site-packages/numpy -name tests -prune -exec rm -r {} +
+# A node that cannot write would compile at each start. Copies may lose the times of files: use hashes.
+RUN python -m compileall -q --invalidation-mode unchecked-hash /opt/clustrio/lib
 
 FROM python:3.13-slim
 COPY --from=build /opt/clustrio /opt/clustrio
 COPY tools/deploy/clustrio-node /opt/clustrio/bin/
-RUN useradd --create-home --uid 1000 clustrio
 ENV PATH=/opt/clustrio/bin:$PATH
+# The base image has no bytecode for the standard library; this adds what a node needs.
+RUN useradd --create-home --uid 1000 clustrio && clustrio-server --version
 
 # A number, so that Kubernetes can tell that it is not root.
 USER 1000

@@ -53,7 +53,8 @@ overlay() {
     tar -C "$project" -c --exclude __pycache__ --exclude tools/dev gossip node slots tools |
         tar -C "$package" -x
     cp "$project/tools/deploy/clustrio-node" "$package/../../../../bin"
-    build run --user 0 "$box" python -m compileall -q "/opt/clustrio/${package#*/opt/clustrio/}"
+    build run --user 0 "$box" python -m compileall -qf --invalidation-mode unchecked-hash \
+        "/opt/clustrio/${package#*/opt/clustrio/}"
     build commit --quiet --rm "$box" localhost/clustrio:test >/dev/null
 }
 
