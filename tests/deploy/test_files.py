@@ -103,11 +103,12 @@ def test_a_node_in_a_container_gets_any_password_from_the_environment(tmp_path: 
     server.write_text('#!/bin/sh\necho "$@"\ncat\n')
     server.chmod(0o755)
     variables = {"PATH": f"{tmp_path}:{os.defpath}", "CLUSTER_SECRET": "new old"}
+    variables["CLUSTER_SCOPE"] = "@cache.default"
     script = CHART.parent / "clustrio-node"
     assert run(script, "node.conf", REDISCLI_AUTH='a "\n$', **variables).out.splitlines() == [
         "node.conf -",
         r'requirepass "\x61\x20\x22\x0a\x24"',
         r'masterauth "\x61\x20\x22\x0a\x24"',
-        "cluster-secret new old",
+        "cluster-secret new@cache.default old@cache.default",
     ]
     assert "set it to the password" in run(script, REDISCLI_AUTH="", **variables).err

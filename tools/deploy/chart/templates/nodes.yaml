@@ -10,8 +10,6 @@ spec:
   replicas: {{ include "clustrio.size" . }}
   # Otherwise, the first pod would wait for a cluster that waits for the others.
   podManagementPolicy: Parallel
-  # Surplus pods are emptied before they are removed.
-  persistentVolumeClaimRetentionPolicy: {whenScaled: Delete, whenDeleted: Retain}
   selector:
     matchLabels: {{- include "clustrio.nodes" . | nindent 6 }}
   template:
@@ -46,6 +44,7 @@ spec:
           {{- include "clustrio.container" . | nindent 10 }}
             - name: CLUSTER_SECRET
               valueFrom: {secretKeyRef: {name: {{ include "clustrio.secret" . | quote }}, key: cluster-secret}}
+            - {name: CLUSTER_SCOPE, value: "@{{ .Release.Name }}.{{ .Release.Namespace }}"}
             # For `kubectl exec POD -- clustrio ...`.
             - {name: REDIS_URL, value: "redis://127.0.0.1:6379"}
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
