@@ -98,11 +98,12 @@ class _Run:
                     if not is_usable:
                         trial.fill()
                     scenario(trial)
+                self._case = f"{name}: after each"
                 trial.check()
                 is_usable = scenario is not None
             except _FAILURES as failure:
                 traceback.print_exc()
-                is_usable = False
+                is_usable, self._case = False, f"{name}: {title}"
                 trial.count("failures", 1, detail=str(failure).strip().partition("\n")[0])
         self._release.uninstall()
 

@@ -26,6 +26,11 @@ SANDBOX_SCRIPTS: Final = Path(__file__).parent / "sandbox"
 #: The Secret with the variables for the object store.
 STORE_SECRET: Final = "store"
 _PATIENCE: Final = "--timeout=300s"
+#: It founds its cluster at another port, because a blank node would join ours.
+_STRANGER: Final = """
+node="clustrio-node --cluster-join 127.0.0.1 --cluster-shards 1 --cluster-replicas 0"
+$node --port 7000 & clustrio cluster shape 127.0.0.1:7000 --wait; kill $!; wait; exec $node
+"""
 _NUMBERS: Final = count()
 
 
@@ -91,9 +96,9 @@ class Release:
         text = self._kubectl("get", "secret", self._name, "--output=jsonpath={.data.password}")
         self.password = base64.b64decode(text).decode()
 
-    def uninstall(self) -> None:
+    def uninstall(self, *, with_volumes: bool = True) -> None:
         self._helm("uninstall", "--ignore-not-found").must()
-        self._kubectl("delete", "jobs,pods,pvc", self._selector, "--now")
+        self._kubectl("delete", "jobs,pods" + ",pvc" * with_volumes, self._selector)
         self._exits.close()
 
     def change(self, *words: str) -> Result:
@@ -197,6 +202,12 @@ class Release:
             self._kubectl("delete", "pvc", *(f"data-{name}" for name in names), "--wait=false")
         self._kubectl("delete", "pod", *names)
 
+    def pause(self) -> None:
+        """Stop all pods, and start them again."""
+        self._kubectl("scale", f"statefulset/{self._name}", "--replicas=0")
+        wait_for(lambda: not self._objects)
+        self._kubectl("scale", f"statefulset/{self._name}", f"--replicas={self.setup.size}")
+
     def back_up(self) -> None:
         self._run_job("backup")
 
@@ -231,10 +242,13 @@ class Release:
     def displaced(self, number: int, *, has_secret: bool) -> Iterator[Address]:
         assert self._namespace.sandbox is not None
         pod, found = self.pods()[number], self._objects[f"{self._name}-{number}"]
-        variables = found["spec"]["containers"][0]["env"][: 1 + has_secret]
+        variables = found["spec"]["containers"][0]["env"][: 3 if has_secret else 1]
         variables += [] if has_secret else [{"name": "CLUSTER_SECRET", "value": "another" * 3}]
-        command = "clustrio-node --cluster-join 127.0.0.1 --cluster-shards 1 --cluster-replicas 0"
-        container = {"name": "node", "image": self._namespace.image, "command": command.split()}
+        container: dict[str, object] = {
+            "name": "node",
+            "image": self._namespace.image,
+            "args": ["sh", "-c", _STRANGER],
+        }
         container |= {"env": variables, "resources": {"requests": {"cpu": "250m"}}}
         spec = {"nodeName": pod.machine, "containers": [container]}
         self._kubectl("cordon", "--selector=kubernetes.io/hostname")

@@ -35,7 +35,7 @@ class Processes:
     """See `Deployment`."""
 
     password = "the password"
-    node_timeout_ms = 1_000
+    node_timeout_ms = 2_000
 
     def __init__(self, folder: Path, name: str = "cache") -> None:
         self._folder, self._name = folder, name
@@ -93,7 +93,7 @@ class Processes:
             return result.out + result.err
         self.setup = setup
         surplus = [number for number in self._pods if number >= setup.size]
-        self._stop(surplus, signal.SIGTERM, with_volumes=True)
+        self._stop(surplus, signal.SIGTERM)
         self._start(range(len(self._pods), setup.size))
         return ""
 
@@ -122,10 +122,17 @@ class Processes:
     @contextmanager
     def displaced(self, number: int, *, has_secret: bool) -> Iterator[Address]:
         address = self._pods[number].address
-        self._stop([number], signal.SIGTERM)
-        words = ["--cluster-join", address.host, "--cluster-shards", "1", "--cluster-replicas", "0"]
+        name, home = f"stranger-{has_secret}", Address("127.0.0.9", self._port)
+        words = ["--cluster-shards", "1", "--cluster-replicas", "0"]
         words += ["--cluster-secret", _SECRET if has_secret else _SECRET[::-1]]
-        stranger = self._fork(f"stranger-{has_secret}", address, words)
+        stranger = self._fork(name, home, [*words, "--cluster-join", home.host])
+        try:
+            admin("shape", home, "--wait", "--pass", self.password).must()
+        finally:
+            stranger.terminate()
+            stranger.wait()
+        self._stop([number], signal.SIGTERM)
+        stranger = self._fork(name, address, [*words, "--cluster-join", address.host])
         try:
             yield address
         finally:

@@ -14,7 +14,7 @@ from clustrio.tools.dev.bench.backup import FIRST, SECOND
 from ..support.waiting import wait_for
 from .deployment import Pod, Setup
 from .kubernetes import Release
-from .trial import Trial, running
+from .trial import POLL_S, Trial, running
 
 Scenario: TypeAlias = Callable[[Trial], None]
 _SHAPES: Final = ((4, 1), (3, 2), (3, 1))
@@ -28,6 +28,8 @@ def install(trial: Trial, setup: Setup) -> None:
     trial.time("in shape after the last start", trial.settle() - trial.last_start, 10)
     zones = {shard.pods[0].zone for shard in trial.shards()}
     trial.count("zones without a primary", 3 - len(zones))
+    shared = [len(shard.pods) - len({pod.zone for pod in shard.pods}) for shard in trial.shards()]
+    trial.count("copies that share a zone", sum(shared))
 
 
 def upgrade(trial: Trial) -> None:
@@ -46,9 +48,10 @@ def delete_all(trial: Trial) -> None:
     if deployment.setup.has_volumes:
         with trial.writing(is_planned=False) as client:
             deployment.delete(list(deployment.pods()))
-        trial.time(
-            "serves after the last start", client.failed_at - trial.last_start, trial.timeout_s + 5
-        )
+        # The nodes round down, and begin to count before they load.
+        uptime_s = 1 + min(int(each["uptime_in_seconds"]) for each in trial.infos("server"))
+        serves_s = client.failed_at - (time.time() - uptime_s)
+        trial.time("serves after the last began to load", serves_s, trial.timeout_s + 5)
     else:
         deployment.delete(list(deployment.pods()))
         trial.time("in shape after the last start", trial.settle() - trial.last_start, 10)
@@ -89,6 +92,9 @@ def lose_shard(trial: Trial) -> None:
     trial.settle()
     trial.count("keys lost in other shards", trial.missing(kept))
     assert trial.missing(trial.keys) == len(trial.keys) - len(kept)
+    if not trial.deployment.setup.is_durable:
+        counts = [int(each["cluster_plan_given_up_slots"]) for each in trial.infos("cluster")]
+        assert sum(counts) == len(lost.line.slots)
     trial.fill()
 
 
@@ -97,12 +103,13 @@ def _await_person(trial: Trial, lost_id: str, survivor: Pod) -> None:
         reasons = [
             plan.reason if plan and plan.state == "blocked" else "" for plan in trial.plans()
         ]
-        return len(reasons) == trial.deployment.setup.size and all("person" in r for r in reasons)
+        return len(reasons) == trial.deployment.setup.size and all("the loss" in r for r in reasons)
 
-    wait_for(is_blocked)
+    wait_for(is_blocked, POLL_S)
     assert trial.lines(survivor.address)[lost_id].slots
-    assert "person" in trial.deployment.admin("check").must(1).out
-    trial.deployment.admin("fix", "--fix-with-unreachable-primaries", "--yes").must()
+    assert "accept the loss" in trial.deployment.admin("check").must(1).out
+    trial.deployment.admin("forget", lost_id, "--yes").must()
+    assert "repaired" in trial.deployment.admin("fix", "--yes").out
     trial.deployment.admin("shape", f"--shards={trial.deployment.setup.shards}").must()
 
 
@@ -112,10 +119,10 @@ def _watching_removals(trial: Trial) -> Iterator[None]:
     sizes: dict[Pod, int] = {}
 
     def watch(is_over: threading.Event) -> None:
-        while not is_over.wait(0.05):
-            for pod in trial.deployment.pods().values():
+        while not is_over.wait(POLL_S):
+            for pod in [each for each in trial.deployment.pods().values() if each.number >= first]:
                 with suppress(AdminError), trial.connect(pod.address, 1) as connection:
-                    sizes[pod] = connection.number("DBSIZE") if pod.number >= first else 0
+                    sizes[pod] = connection.number("DBSIZE")
 
     first = trial.deployment.setup.size
     with running(watch):
@@ -141,7 +148,7 @@ def _await_work(trial: Trial, words: str) -> None:
         is_over = trial.deployment.are_ready() and all(plan.state == "done" for plan in plans)
         return is_over or any(words in plan.reason for plan in plans)
 
-    wait_for(has_begun)
+    wait_for(has_begun, POLL_S)
 
 
 def hasty_shapes(trial: Trial) -> None:
@@ -150,6 +157,14 @@ def hasty_shapes(trial: Trial) -> None:
         for shards, replicas in _SHAPES:
             assert (failure := trial.deployment.reshape(shards, replicas)) == "", failure
             _await_work(trial, " moves ")
+
+
+def upgrade_while_growing(trial: Trial) -> None:
+    with trial.writing():
+        assert (failure := trial.deployment.reshape(4, 1)) == "", failure
+        _await_work(trial, " moves ")
+        trial.deployment.upgrade()
+        assert (failure := trial.deployment.reshape(3, 1)) == "", failure
 
 
 def no_room(trial: Trial) -> None:
@@ -239,7 +254,7 @@ def strangers(trial: Trial) -> None:
                     return bool(own_line(trial.lines(address)).slots)
                 return False
 
-            wait_for(has_slots)
+            wait_for(has_slots, POLL_S)
             _let_pass(2 * trial.timeout_s)
             (stranger_id, *met) = trial.lines(address)
             met += [str(each) for each in trial.addresses() if stranger_id in trial.lines(each)]
@@ -290,19 +305,42 @@ def wrong_upgrade(trial: Trial) -> None:
     release.forget_crashes()
 
 
+def reinstall(trial: Trial) -> None:
+    """The volumes outlast a pause, and even the release with its secrets."""
+    release = trial.deployment
+    assert isinstance(release, Release)
+    release.pause()
+    trial.settle()
+    release.uninstall(with_volumes=False)
+    release.install(release.setup)
+    trial.count("keys lost", trial.missing(trial.keys))
+
+
 #: The scenarios of a setup share a cluster, in this order.
 SUITES: Final[Mapping[str, tuple[Setup, Sequence[Scenario]]]] = {
     "volumes": (
         Setup(),
         (
             *(upgrade, drain, delete_all, lose_volume, lose_two_volumes, lose_shard),
-            *(shapes, hasty_shapes, no_room, backup, strangers, wrong_upgrade, crash, flood),
+            *(shapes, hasty_shapes, upgrade_while_growing, no_room, backup, strangers),
+            *(wrong_upgrade, reinstall, crash, flood),
         ),
     ),
     "no-volumes": (Setup(has_volumes=False), (upgrade, drain, delete_all, flood)),
     "durable": (
         Setup(is_durable=True),
-        (upgrade, drain, delete_all, lose_volume, shapes, hasty_shapes, backup, crash, flood),
+        (
+            upgrade,
+            drain,
+            delete_all,
+            reinstall,
+            lose_volume,
+            shapes,
+            hasty_shapes,
+            backup,
+            crash,
+            flood,
+        ),
     ),
     # With two copies, the witness of one shard may be the primary of the other.
     "durable-3x2": (Setup(replicas=2, is_durable=True), (lose_two_volumes, lose_shard)),

@@ -27,6 +27,8 @@ from .deployment import Deployment, Pod
 
 #: After this time, the writer asks other nodes whether its primary has been replaced.
 _WRITER_TIMEOUT_S: Final = 0.25
+#: The nodes need the processors more than we do.
+POLL_S: Final = 0.1
 _WRITERS: Final = count()
 
 
@@ -99,16 +101,19 @@ class Trial:
         with self.connect(address) as connection:
             return parse_nodes(connection.text("CLUSTER", "NODES"))
 
-    def plans(self) -> list[NodePlan | None]:
+    def infos(self, section: str) -> Iterator[dict[str, str]]:
+        for address in self.addresses():
+            with self.connect(address) as connection:
+                yield connection.info(section)
+
+    def plans(self) -> Iterator[NodePlan | None]:
         """None for a node that does not answer."""
-        found = []
         for address in self.addresses():
             try:
                 with self.connect(address, 5) as connection:
-                    found.append(maybe_plan(connection))
+                    yield maybe_plan(connection)
             except AdminError:
-                found.append(None)
-        return found
+                yield None
 
     def shards(self) -> list[Shard]:
         lines = {pod: own_line(self.lines(pod.address)) for pod in self.deployment.pods().values()}
@@ -121,17 +126,20 @@ class Trial:
     def settle(self) -> float:
         """Wait until the cluster has its shape, and nothing else; returns the time on the clock."""
         setup = self.deployment.setup
+        goal = "done", setup.shards, setup.replicas
 
         def is_settled() -> bool:
-            if not self.deployment.are_ready():
-                return False
-            states = {plan and (plan.state, plan.shards, plan.replicas) for plan in self.plans()}
-            return states == {("done", setup.shards, setup.replicas)} and all(
-                len(self.lines(address)) == setup.size for address in self.addresses()
+            return (
+                self.deployment.are_ready()
+                and all(
+                    plan and (plan.state, plan.shards, plan.replicas) == goal
+                    for plan in self.plans()
+                )
+                and all(len(self.lines(address)) == setup.size for address in self.addresses())
             )
 
         try:
-            wait_for(is_settled)
+            wait_for(is_settled, POLL_S)
         except AssertionError as failure:
             reasons = {plan and f"{plan.state}: {plan.reason}" for plan in self.plans()}
             raise AssertionError(f"{failure}; the plans are {reasons}") from None
@@ -143,7 +151,9 @@ class Trial:
         setup, shards = self.deployment.setup, self.shards()
         assert [len(shard.pods) for shard in shards] == [setup.replicas + 1] * setup.shards
         crowded = [shard for shard in shards if len({pod.zone for pod in shard.pods}) == 1]
-        self.count("shards in a single zone", len(crowded))
+        # Durable shards of two nodes exchange members only through a spare.
+        limit = None if setup.is_durable and setup.replicas == 1 else 0
+        self.count("shards in a single zone", len(crowded), limit)
         self.count("pods killed", self.deployment.crash_count())
         # The nodes may take a moment to agree on what each of them knows of itself.
         ends = time.monotonic() + 10 * self.timeout_s

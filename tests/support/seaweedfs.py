@@ -37,16 +37,24 @@ def start_seaweedfs(bucket: str, host: str = "127.0.0.1") -> Iterator[dict[str, 
             *("-volume.max=32", "-s3.port.iceberg=0"),
             *(f"-{part}.port={port}" for part, port in ports.items()),
         ]
-        log = Path(folder) / "log"
+        log, environment = Path(folder) / "log", os.environ | variables | {"TMPDIR": folder}
         with log.open("wb") as file:
-            server = subprocess.Popen(
-                words, cwd=folder, stdout=file, stderr=file, env=os.environ | variables
-            )
+            server = subprocess.Popen(words, cwd=folder, stdout=file, stderr=file, env=environment)
         exits.callback(server.wait)
         exits.callback(server.kill)
         wait_for(lambda: "Start Seaweed S3 API Server" in log.read_text() or server.poll())
         assert server.poll() is None, log.read_text()
         shell = ["weed", "shell", f"-master={host}:{ports['master']}"]
         create = f"s3.bucket.create -name {bucket}\n"
-        subprocess.run(shell, input=create, text=True, cwd=folder, check=True, timeout=60)
+        subprocess.run(
+            shell,
+            input=create,
+            text=True,
+            cwd=folder,
+            env=environment,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            check=True,
+            timeout=60,
+        )
         yield variables

@@ -9,7 +9,7 @@ PATIENCE_S: Final = 120.0
 _POLL_S: Final = 0.02
 
 
-def wait_for(condition: Callable[[], object]) -> None:
+def wait_for(condition: Callable[[], object], poll_s: float = _POLL_S) -> None:
     """Return as soon as the condition is true; fail if it never is."""
     ends_s = time.monotonic() + PATIENCE_S
     while True:
@@ -18,4 +18,4 @@ def wait_for(condition: Callable[[], object]) -> None:
             return
         assert looked_s < ends_s, f"still not true after {PATIENCE_S:g} s"
         # Leave at least half of the time to those who are waited for.
-        time.sleep(max(_POLL_S, time.monotonic() - looked_s))
+        time.sleep(max(poll_s, time.monotonic() - looked_s))
