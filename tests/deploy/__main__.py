@@ -24,8 +24,10 @@ from clustrio.tools.dev.bench.failover import render
 
 from ..support.engines import HELM, Engine
 from ..support.seaweedfs import start_seaweedfs
+from .deployment import Deployment
 from .kubernetes import SANDBOX_SCRIPTS, STORE_SECRET, Namespace, Release
-from .scenarios import NEED_SANDBOX, SUITES, Scenario, install
+from .processes import Processes
+from .scenarios import NEED_KUBERNETES, NEED_SANDBOX, SUITES, Scenario, install
 from .trial import Figure, Trial
 
 #: Later versions want control groups v2.
@@ -63,6 +65,7 @@ def _parser() -> argparse.ArgumentParser:
         help="use a new namespace in the cluster of KUBECONFIG, which can pull this image. Its "
         "pods must be reachable from here. Scenarios that disturb machines are left out",
     )
+    add("--processes", action="store_true", help="use plain processes instead of Kubernetes")
     add("--in-sandbox", type=Path, help=argparse.SUPPRESS)
     return parser
 
@@ -70,8 +73,8 @@ def _parser() -> argparse.ArgumentParser:
 class _Run:
     """The scenarios, and their figures."""
 
-    def __init__(self, namespace: Namespace) -> None:
-        self._release = Release(namespace)
+    def __init__(self, deployment: Deployment) -> None:
+        self._deployment = deployment
         self._case = ""
         #: The worst of each figure, and how often it was taken.
         self._worst: dict[tuple[str, str], tuple[Figure, int]] = {}
@@ -84,14 +87,14 @@ class _Run:
 
     def suite(self, name: str, scenarios: Sequence[Scenario | None]) -> None:
         """None stands for a new installation. After a failure, there is one, too."""
-        trial, is_usable = Trial(self._release, self._report), False
+        trial, is_usable = Trial(self._deployment, self._report), False
         for scenario in scenarios:
             title = "install" if scenario is None else scenario.__name__
             print(f"{time.strftime('%X')} {name}: {title}", flush=True)
             try:
                 if scenario is None or not is_usable:
                     self._case = f"{name}: install"
-                    self._release.uninstall()
+                    self._deployment.uninstall()
                     install(trial, SUITES[name][0])
                 if scenario is not None:
                     self._case = f"{name}: {title}"
@@ -105,7 +108,7 @@ class _Run:
                 traceback.print_exc()
                 is_usable, self._case = False, f"{name}: {title}"
                 trial.count("failures", 1, detail=str(failure).strip().partition("\n")[0])
-        self._release.uninstall()
+        self._deployment.uninstall()
 
     def summarize(self) -> int:
         rows = [("case", "figure", "worst", "limit", "")]
@@ -122,21 +125,28 @@ def _cells(figure: Figure) -> tuple[str, str, str]:
     return value, limit, f"{verdict} {figure.detail[:200]}".strip()
 
 
+def _release(options: argparse.Namespace, exits: ExitStack) -> Release:
+    """A release in a new namespace, not installed yet."""
+    image, sandbox = options.existing_cluster or "localhost/clustrio:test", options.in_sandbox
+    namespace = Namespace(f"clustrio-test-{os.urandom(3).hex()}", image, _LOGS, sandbox)
+    namespace.kubectl("create", "namespace", namespace.name)
+    exits.callback(namespace.kubectl, "delete", "namespace", namespace.name, "--wait=false")
+    if sandbox and "backup" in (options.scenarios or ["backup"]):
+        variables = exits.enter_context(start_seaweedfs("backups", "10.77.0.1"))
+        words = [f"--from-literal={name}={value}" for name, value in variables.items()]
+        namespace.kubectl("create", "secret", "generic", STORE_SECRET, *words)
+    return Release(namespace)
+
+
 def _run(options: argparse.Namespace) -> int:
     shutil.rmtree(_LOGS, ignore_errors=True)
     _LOGS.mkdir(parents=True)
-    image, sandbox = options.existing_cluster or "localhost/clustrio:test", options.in_sandbox
-    namespace = Namespace(f"clustrio-test-{os.urandom(3).hex()}", image, _LOGS, sandbox)
-    run, wanted = _Run(namespace), options.scenarios
+    wanted = options.scenarios
+    left_out = NEED_KUBERNETES if options.processes else () if options.in_sandbox else NEED_SANDBOX
     with ExitStack() as exits:
-        namespace.kubectl("create", "namespace", namespace.name)
-        exits.callback(namespace.kubectl, "delete", "namespace", namespace.name, "--wait=false")
-        if sandbox and (wanted is None or "backup" in wanted):
-            variables = exits.enter_context(start_seaweedfs("backups", "10.77.0.1"))
-            words = [f"--from-literal={name}={value}" for name, value in variables.items()]
-            namespace.kubectl("create", "secret", "generic", STORE_SECRET, *words)
+        run = _Run(Processes(_LOGS) if options.processes else _release(options, exits))
         for name in options.setups:
-            suite = [each for each in SUITES[name][1] if sandbox or each not in NEED_SANDBOX]
+            suite = [each for each in SUITES[name][1] if each not in left_out]
             suite = [each for each in suite if wanted is None or each.__name__ in wanted]
             repeats = options.installs if name == options.setups[0] else 0
             installs = [None] * repeats if wanted is None or "install" in wanted else []
@@ -172,7 +182,7 @@ def main(arguments: Sequence[str]) -> int:
         sys.exit("--existing-cluster needs KUBECONFIG")
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     try:
-        if options.existing_cluster or options.in_sandbox:
+        if options.existing_cluster or options.in_sandbox or options.processes:
             return _run(options)
         _start_sandbox(arguments, is_quick=options.quick)
     except KeyboardInterrupt:

@@ -55,7 +55,9 @@ class Processes:
         wait_for(self.are_ready)
 
     def uninstall(self) -> None:
-        self._stop(list(self._pods), signal.SIGKILL, with_volumes=True)
+        self._stop(list(self._pods), signal.SIGKILL)
+        for folder in filter(Path.is_dir, list(self._folder.glob(f"{self._name}-*"))):
+            shutil.rmtree(folder)
         self._exits.close()
 
     def another(self) -> "Processes":
@@ -122,7 +124,7 @@ class Processes:
     @contextmanager
     def displaced(self, number: int, *, has_secret: bool) -> Iterator[Address]:
         address = self._pods[number].address
-        name, home = f"stranger-{has_secret}", Address("127.0.0.9", self._port)
+        name, home = f"{self._name}-stranger-{has_secret}", Address("127.0.0.9", self._port)
         words = ["--cluster-shards", "1", "--cluster-replicas", "0"]
         words += ["--cluster-secret", _SECRET if has_secret else _SECRET[::-1]]
         stranger = self._fork(name, home, [*words, "--cluster-join", home.host])

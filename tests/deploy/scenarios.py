@@ -347,3 +347,4 @@ SUITES: Final[Mapping[str, tuple[Setup, Sequence[Scenario]]]] = {
 }
 #: These need machines that serve nobody else, or the object store beside them.
 NEED_SANDBOX: Final = (drain, backup, strangers, crash)
+NEED_KUBERNETES: Final = (wrong_upgrade, reinstall, flood)

@@ -1,4 +1,7 @@
-"""The scenarios of `make test-kubernetes`, with plain processes. Only their counts are checked."""
+"""Scenarios of `make test-kubernetes`, with plain processes. Only their counts are checked.
+
+`python -m clustrio.tests.deploy --processes` runs all of them.
+"""
 
 from pathlib import Path
 
@@ -21,10 +24,10 @@ def _check(figure: Figure) -> None:
     ("setup", "names"),
     [
         (Setup(), "lose_two_volumes delete_all lose_shard"),
-        (Setup(), "no_room backup"),
-        (Setup(has_volumes=False), "crash drain"),
+        (Setup(has_volumes=False), "upgrade"),
         (Setup(is_durable=True), "lose_volume hasty_shapes lose_shard"),
     ],
+    ids=["volumes", "no-volumes", "durable"],
 )
 def test_a_cluster_runs_itself(tmp_path: Path, setup: Setup, names: str) -> None:
     trial = Trial(Processes(tmp_path), _check, key_count=600, pause_s=0.03)
@@ -37,3 +40,22 @@ def test_a_cluster_runs_itself(tmp_path: Path, setup: Setup, names: str) -> None
             trial.check()
     finally:
         trial.deployment.uninstall()
+
+
+def test_cluster_shape_says_what_is_missing_and_what_can_be_removed(tmp_path: Path) -> None:
+    deployment = Processes(tmp_path)
+    admin = deployment.admin
+    try:
+        deployment.install(Setup(1, 2))
+        told = admin("shape", "--replicas=3", "--wait").must().out
+        assert "the shape takes 4 nodes, but there are 3" in told
+        assert "plan: needs-nodes" in admin("check").must(1).out
+        report = admin("shape", "--replicas=1", "--wait", "--json").must().document
+        assert (report["state"], len(report["spares"])) == ("done", 1)
+        assert deployment.are_ready()
+        told = admin("shape", "--timeout=0.5", "--wait-to-keep", "cache-0", "cache-2").must(1).out
+        assert "not safe to remove: cache-1" in told
+        with deployment.crashed(deployment.pods()[1].machine):
+            admin("shape", "--wait-to-keep", "cache-0", "cache-1").must()
+    finally:
+        deployment.uninstall()

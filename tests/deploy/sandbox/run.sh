@@ -15,6 +15,7 @@ group() { echo "/sys/fs/cgroup/$1$(grep "[:=,]$1[:,]" /proc/self/cgroup | cut -d
 
 clean_up() {
     trap '' INT TERM HUP
+    echo "cleaning up" || true
     jobs -p | xargs --no-run-if-empty kill -KILL 2>/dev/null || true
     wait 2>/dev/null
     while read -r top; do
