@@ -4,15 +4,17 @@ Their members elect their primary, so the planner never replaces one. It tells p
 release and whom to appoint, and they check that as they would for an operator.
 """
 
-from typing import Final
-
 from .layout import Layout, Shard
 from .shape import Member, Plan, Presence, State, Step, Verb, crowding
 from .steps import Options, do, listed
 
-_LOST: Final = (
-    "without a majority, only a person may accept the loss of writes (CLUSTER FAILOVER TAKEOVER)"
-)
+
+def _without_majority(text: str, nodes: list[Member]) -> Plan:
+    """At a node that has only just come, that command would replace the data with none."""
+    able = [node for node in nodes if node.node_id in node.facts.membership.member_ids]
+    where = able[0].label if len(able) == 1 else "the member with the newest log"
+    advice = f"only a person may accept the loss of writes (CLUSTER FAILOVER TAKEOVER at {where})"
+    return Plan(State.BLOCKED, f"{text}; without a majority, {advice}")
 
 
 def can_spare(shard: Shard, node: Member) -> bool:
@@ -54,7 +56,7 @@ def election(layout: Layout, shard: Shard) -> Plan:
     if can_elect and lost.presence is Presence.SILENT:
         return Plan(State.WAITING, f"the replicas of {lost.label} are holding an election")
     text = f"{lost.label} is gone, and its durable shard has elected no successor"
-    return Plan(State.BLOCKED, f"{text}; {_LOST}")
+    return _without_majority(text, shard.members)
 
 
 def mend(layout: Layout) -> Options:
@@ -72,7 +74,7 @@ def mend(layout: Layout) -> Options:
             yield Plan(State.WORKING, f"{primary.label} releases the former {label}", step)
         elif primary.slots or primary.facts.has_keys:
             text = f"the durable shard of {primary.label} has lost too many nodes"
-            yield Plan(State.BLOCKED, f"{text}; {_LOST}")
+            yield _without_majority(text, shard.members)
         else:
             last = next((node for node in shard.members if node is not primary), primary)
             yield do(Verb.DETACH, last, "leaves an empty durable shard that has lost its majority")

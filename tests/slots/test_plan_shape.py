@@ -4,7 +4,18 @@ from typing import Any
 
 from clustrio.slots.plan_create import slot_ranges
 from clustrio.slots.plan_shape import SLOTS_PER_STEP, View, next_step
-from clustrio.slots.shape import Facts, Member, Place, Plan, Presence, Refusal, Shape, State, Verb
+from clustrio.slots.shape import (
+    Facts,
+    Member,
+    Membership,
+    Place,
+    Plan,
+    Presence,
+    Refusal,
+    Shape,
+    State,
+    Verb,
+)
 from clustrio.slots.slotset import SlotSet
 
 
@@ -98,3 +109,11 @@ def test_no_step_promotes_a_replica_that_is_not_to_fail_over() -> None:
         assert "has cluster-replica-no-failover" in found.reason
     moved = others[0]._replace(facts=first.facts)
     assert plan([first, moved, *others[1:]]).step is None
+
+
+def test_a_durable_shard_without_a_majority_names_the_node_that_has_its_data() -> None:
+    first, *others = cluster(3, is_durable=True)
+    facts = first.facts._replace(is_whole=False, membership=Membership("s", ("0", "x"), "y"))
+    found = plan([first._replace(facts=facts), *others])
+    assert (found.state, found.step) == (State.BLOCKED, None)
+    assert found.reason.endswith("(CLUSTER FAILOVER TAKEOVER at n-0)")
