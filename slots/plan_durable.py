@@ -67,17 +67,25 @@ def mend(layout: Layout) -> Options:
         former_ids = [each for each in member_ids if _has_left(layout, each, primary)]
         if not former_ids or primary.facts.is_busy or not primary.is_up:
             continue
-        if primary.is_whole or not _lacks_quorum(layout, primary):
+        if primary.is_whole:
             former = layout.by_id.get(former_ids[0])
             label = former_ids[0][:8] if former is None else former.label
             step = Step(Verb.RELEASE, primary.node_id, (former_ids[0],))
             yield Plan(State.WORKING, f"{primary.label} releases the former {label}", step)
-        elif primary.slots or primary.facts.has_keys:
+        elif _is_empty(shard, set(member_ids).difference(former_ids)):
+            last = next((node for node in shard.members if node is not primary), primary)
+            yield do(Verb.DETACH, last, "leaves an empty durable shard that has no primary")
+        elif _lacks_quorum(layout, primary):
             text = f"the durable shard of {primary.label} has lost too many nodes"
             yield _without_majority(text, shard.members)
         else:
-            last = next((node for node in shard.members if node is not primary), primary)
-            yield do(Verb.DETACH, last, "leaves an empty durable shard that has lost its majority")
+            yield Plan(State.WAITING, f"the durable shard of {primary.label} commits no writes yet")
+
+
+def _is_empty(shard: Shard, member_ids: set[str]) -> bool:
+    """A member that the bus shows elsewhere may have been elected, and taken slots."""
+    is_known = member_ids <= {node.node_id for node in shard.members}
+    return is_known and not (shard.primary.slots or shard.primary.facts.has_keys)
 
 
 def _witness_cost(layout: Layout, shard: Shard, node: Member) -> tuple[bool, int]:

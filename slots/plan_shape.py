@@ -434,5 +434,6 @@ def _move(layout: Layout, view: View, moves: Sequence[Move], why: str) -> Plan:
     wanted = (move.slot for move in moves if (move.source_id, move.target_id) == pair)
     slots = SlotSet.of(islice(wanted, view.slots_per_step if source.facts.is_large else None))
     step = Step(Verb.MOVE, source.node_id, pair[1:], slots, pair[1:])
-    reason = f"{source.label} moves {len(slots)} slots to {target.label}, because {why}"
+    count = "a slot" if len(slots) == 1 else f"{len(slots)} slots"
+    reason = f"{source.label} moves {count} to {target.label}, because {why}"
     return Plan(State.WORKING, reason, step)

@@ -117,3 +117,10 @@ def test_a_durable_shard_without_a_majority_names_the_node_that_has_its_data() -
     found = plan([first._replace(facts=facts), *others])
     assert (found.state, found.step) == (State.BLOCKED, None)
     assert found.reason.endswith("(CLUSTER FAILOVER TAKEOVER at n-0)")
+
+
+def test_an_empty_durable_shard_ends_if_the_member_that_was_ahead_has_left() -> None:
+    """Its witness would be a majority, but votes for that member only."""
+    facts = Facts(is_durable=True, membership=Membership("s", ("new n-6", "x"), "0"))
+    found = plan([*cluster(3, is_durable=True), blank("n-6")._replace(facts=facts)], shards=4)
+    assert found.reason == "n-6 leaves an empty durable shard that has no primary"
