@@ -83,7 +83,10 @@ class _Run:
         if figure.value or figure.is_time:
             print(f"    {figure.name}: {' '.join(_cells(figure)[::2])}", flush=True)
         worst, times = self._worst.get((self._case, figure.name), (figure, 0))
-        self._worst[self._case, figure.name] = max(figure, worst, key=lambda f: f.value), times + 1
+        self._worst[self._case, figure.name] = (
+            max(figure, worst, key=lambda f: (f.is_missed, f.value)),
+            times + 1,
+        )
 
     def suite(self, name: str, scenarios: Sequence[Scenario | None]) -> None:
         """None stands for a new installation. After a failure, there is one, too."""

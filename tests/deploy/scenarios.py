@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final, TypeAlias
 
-from clustrio.node.client.nodes import own_line
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.admin.failures import AdminError
 from clustrio.tools.dev.bench.backup import FIRST, SECOND
@@ -249,12 +248,13 @@ def strangers(trial: Trial) -> None:
         trial.call(primary.address, "CONFIG", "SET", "shutdown-on-sigterm", "default")
         with trial.deployment.displaced(primary.number, has_secret=has_secret) as address:
 
-            def has_slots() -> bool:
-                with suppress(AdminError):
-                    return bool(own_line(trial.lines(address)).slots)
+            def is_serving() -> bool:
+                # The network takes a while to learn that the address has another owner.
+                with suppress(AdminError), trial.connect(address, 1) as stranger:
+                    return "cluster_state:ok" in stranger.text("CLUSTER", "INFO")
                 return False
 
-            wait_for(has_slots, POLL_S)
+            wait_for(is_serving, POLL_S)
             _let_pass(2 * trial.timeout_s)
             (stranger_id, *met) = trial.lines(address)
             met += [str(each) for each in trial.addresses() if stranger_id in trial.lines(each)]

@@ -2,7 +2,7 @@
 
 import threading
 import time
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing, contextmanager
@@ -151,8 +151,11 @@ class Trial:
         setup, shards = self.deployment.setup, self.shards()
         assert [len(shard.pods) for shard in shards] == [setup.replicas + 1] * setup.shards
         crowded = [shard for shard in shards if len({pod.zone for pod in shard.pods}) == 1]
+        # Kubernetes may have put too many pods into one zone.
+        most = max(Counter(pod.zone for shard in shards for pod in shard.pods).values())
+        forced = max(0, most - setup.shards * setup.replicas)
         # Durable shards of two nodes exchange members only through a spare.
-        limit = None if setup.is_durable and setup.replicas == 1 else 0
+        limit = None if setup.is_durable and setup.replicas == 1 else forced
         self.count("shards in a single zone", len(crowded), limit)
         self.count("pods killed", self.deployment.crash_count())
         # The nodes may take a moment to agree on what each of them knows of itself.
