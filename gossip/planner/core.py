@@ -41,7 +41,9 @@ _RETRY_MS: Final = 1_000
 #: New links replace each other at first; that is no reason to wait for calm.
 _GLITCH_MS: Final = 1_000
 _SEARCH_MS: Final = 200
+_SLEEP_MS: Final = 2_450
 _UNKNOWN: Final = Facts()
+_AT_REST: Final = (State.DONE, State.OFF)
 
 
 def declaration_at_start(saved: Declaration | None, settings: Settings) -> Declaration | None:
@@ -76,14 +78,14 @@ class Planner:
         self.plan = Plan(State.WAITING, "the node is starting")
         self._promise = Promise()
         self.search = Search(host, self._promise, settings)
-        self._search_at, self._compared_at = now, now - IDLE_MS
-        self._is_searching = True
+        self._searched_at = self._compared_at = now - IDLE_MS
         # What is known of the others.
         self._peer_list: tuple[Peer, ...] = ()
         self._peers: dict[NodeId, Peer] = {}
         self._statuses: dict[NodeId, tuple[LinkId | None, Status]] = {}
         self._silent_since: dict[NodeId, int] = {}
         self._members: dict[NodeId, Member] = {}
+        self._absent_ids: set[NodeId] = set()
         #: The members that have changed since the last plan.
         self._changed_ids: set[NodeId] = set()
         self._view: View | None = None
@@ -192,9 +194,13 @@ class Planner:
     # ---- the timer ----
 
     @property
-    def is_idle(self) -> bool:
-        """Whether ticks may be rare until a message arrives, or the bus has news."""
-        return self.plan.state in (State.DONE, State.OFF) and not self._is_searching
+    def sleep_ms(self) -> int:
+        """How long ticks may be left out, unless a message arrives, or the bus has news.
+
+        Each step follows one of these, so statuses are fresh when it matters.
+        """
+        is_searching = bool(self._absent_ids) or self.search.has_news
+        return _SLEEP_MS if self.plan.state in _AT_REST and not is_searching else 0
 
     def tick(self, now: int) -> None:
         """Call this about every 100 ms."""
@@ -207,8 +213,7 @@ class Planner:
             return
         self._tell_status(local, declaration, now)
         self._make_plan(declaration, now)
-        if now >= self._search_at:
-            self._search(declaration, now)
+        self._search(declaration, now)
         self._consent(now)
         if self._act(local, now):
             # The others are to hear of the step's effect before they consent to the next one.
@@ -314,10 +319,13 @@ class Planner:
         has_new = not members.keys() >= self._changed_ids
         for node_id in self._changed_ids:
             old, peer = members.get(node_id), self._peers.get(node_id)
+            self._absent_ids.discard(node_id)
             if peer is None:
                 members.pop(node_id, None)
             else:
                 members[node_id] = self._member(peer, now)
+                if not members[node_id].is_up:
+                    self._absent_ids.add(node_id)
             has_changed = has_changed or members.get(node_id) != old
         self._changed_ids.clear()
         if has_new:
@@ -348,17 +356,20 @@ class Planner:
         return now >= self._calm_at
 
     def _search(self, declaration: Declaration, now: int) -> None:
-        members, up = self._members, Presence.UP
-        heard = [peer for peer in self._peer_list if members[peer.node_id].presence is up]
-        is_amiss = len(heard) < len(members) or self.plan.state not in (State.DONE, State.OFF)
+        # As long as one step follows another, all nodes agree on who is there.
+        is_stalled = now - self._step_since >= EAGER_MS and self.plan.state not in _AT_REST
+        pause_ms = EAGER_MS if self._absent_ids or is_stalled else IDLE_MS
+        is_due = now - self._compared_at >= pause_ms
+        if not (is_due or (self.search.has_news and now - self._searched_at >= _SEARCH_MS)):
+            return
+        self._searched_at = now
+        heard = [peer for peer in self._peer_list if peer.node_id not in self._absent_ids]
         addresses = {peer.address for peer in heard if peer.link_id is not None}
-        pause_ms = EAGER_MS if is_amiss else IDLE_MS
-        is_open = self.search.look_for_members(declaration, self._peers, addresses, pause_ms, now)
-        self._search_at = now + (_SEARCH_MS if is_open else EAGER_MS)
-        self._is_searching = is_open or len(heard) < len(members)
+        self.search.look_for_members(declaration, self._peers, addresses, pause_ms, now)
         others = [peer for peer in heard if peer.inbound_id is not None]
-        if others and now - self._compared_at >= pause_ms:
+        if is_due:
             self._compared_at = now
+        if is_due and others:
             # Each node asks another one each time.
             peer = others[crc32(f"{self._host.node_id} {now}".encode()) % len(others)]
             self._send(peer.node_id, WhoIsSilent(_checksum(self._silent_nodes())))

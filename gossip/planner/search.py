@@ -83,12 +83,16 @@ class Search:
         self._asked_at: int | None = None
         self._consenting_ids: set[NodeId] = set()
         self._met_at: dict[Address, int] = {}
+        #: Whether `look_for_members` has more to do than to repeat itself after its pause.
+        self.has_news = True
 
     # ---- inputs ----
 
     def on_addresses(self, addresses: Collection[Address], problem: str) -> None:
         """The names have been looked up; `problem` says why some of them have no address."""
-        self._named, self._problem = dict.fromkeys(addresses), problem
+        named = dict.fromkeys(addresses)
+        self.has_news |= named != self._named
+        self._named, self._problem = named, problem
 
     def on_probe(
         self, sender: NodeId, address: Address, probe: Probe, ours: Declaration | None, now: int
@@ -99,6 +103,7 @@ class Search:
         is_caller = sender != self._host.node_id and not probe.is_in_return
         if is_caller and (address in self._callers or len(self._callers) < _CALLERS_MAX):
             self._callers[address] = now + 2 * timeout_ms + (0 if ours is None else IDLE_MS)
+            self.has_news = True
         consents = probe.would_found and ours is None and not self._clusters(self._answers)
         consents = consents and self._promise.give(sender, now, timeout_ms)
         return Identity(probe.sent_at, self.settings.name, ours, consents)
@@ -113,6 +118,7 @@ class Search:
             known = self._answers.get(address)
             if known is None or known.identity.sent_at <= identity.sent_at:
                 self._answers[address] = Answer(sender, identity)
+                self.has_news = True
 
     # ---- a node of a cluster ----
 
@@ -123,8 +129,8 @@ class Search:
         heard: Collection[Address],
         pause_ms: int,
         now: int,
-    ) -> bool:
-        """Meet this cluster's nodes at the addresses not yet `heard`; False if there are none."""
+    ) -> None:
+        """Meet the nodes of this cluster, except at the addresses from which it has a status."""
         # A member that answers, but sends no status, may have forgotten this node.
         linked = [peer.address for peer in peers.values() if peer.link_id is not None]
         wanted = [each for each in self._addresses(now, linked, pause_ms) if each not in heard]
@@ -137,7 +143,6 @@ class Search:
                 self._met_at[address] = answer.identity.sent_at
                 if peer is None or (peer.link_id is None and peer.address != address):
                     self._host.meet(address, answer.node_id)
-        return bool(wanted)
 
     def _strangers(self, declaration: Declaration, peers: Mapping[NodeId, Peer]) -> list[Address]:
         return [
@@ -285,6 +290,7 @@ class Search:
         if now >= until:
             until, count = now + EAGER_MS, self.settings.probes_per_second
         self._allowance = (until, max(0, count - len(due)))
+        self.has_news = len(due) > count
         for address in due[:count]:
             probed[address] = now
             is_known = address in self._named or address in linked

@@ -28,9 +28,6 @@ _DIRECTIVES: Final = (
 _HARMLESS: Final = (commands.MeetNode, commands.CountFailureReports, commands.BumpEpoch)
 #: A reason to wait is logged when it has lasted this long.
 _LOG_AFTER_MS: Final = 3_000
-#: While there is nothing to do, the planner runs only this often. What it tells the others is still
-#: fresh when it matters: each step follows news of the bus or a message, and these wake all nodes.
-_IDLE_TICK_MS: Final = 2_450
 
 
 class NodePlanning:
@@ -76,7 +73,7 @@ class NodePlanning:
         if now_ms < self._due_ms:
             return
         planner.tick(now_ms)
-        self._due_ms = now_ms + _IDLE_TICK_MS * planner.is_idle
+        self._due_ms = now_ms + planner.sleep_ms
         self._log(now_ms)
 
     def wake(self) -> None:

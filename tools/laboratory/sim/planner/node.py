@@ -68,6 +68,8 @@ class Node(BusNode):
         self.is_stopping = self.is_saving = False
         #: How long messages take to reach it.
         self.lag_ms = 0
+        #: Until when its planner sleeps.
+        self.due_at = 0
         self.addresses_seen: list[Address] = []
         self._loaded_at = 0
         self._copied_at: int | None = None
@@ -79,6 +81,7 @@ class Node(BusNode):
     def start(self, address: Address) -> None:
         world, options = self.world, self.world.options
         self.start_bus(address)
+        self.due_at = 0
         self.copy_of, self._copied_at, self._job = "", None, None
         self.is_stopping = self.is_saving = False
         self._loaded_at = world.now + _LOAD_MS * bool(self.data)
@@ -98,7 +101,7 @@ class Node(BusNode):
         world = self.world
         if self.lost_at:
             self.tick_links()
-        inbox = self.inbox
+        inbox, has_mail = self.inbox, bool(self.inbox)
         for _ in range(len(inbox) if world.is_on_time() else len(inbox) // 2):
             if world.now - inbox[0][0] < self.lag_ms:
                 break
@@ -113,7 +116,9 @@ class Node(BusNode):
             self._finish(self._job[0])
         if not self.is_primary and world.now >= self._loaded_at:
             self._tick_replica()
-        self.planner.tick(world.now)
+        if has_mail or self._changed_ids or world.now >= self.due_at:
+            self.planner.tick(world.now)
+            self.due_at = world.now + self.planner.sleep_ms
 
     # ---- replication and elections ----
 

@@ -334,6 +334,7 @@ class Run:
     def _declare(self) -> None:
         world = self.world
         for node in self._some(1):
+            node.due_at = 0
             if node.planner.declare(self._shape):
                 world.note(f"** the shape is {self._shape.shards}x{self._shape.replicas}")
                 world.checks.may_move = world.checks.may_copy = True
@@ -361,6 +362,7 @@ class Run:
             source, target = self._rng.sample(owners, 2)
             slots = SlotSet.of(list(source.myself.slots)[::2])
             source.planner.on_manual_change(world.now)
+            source.due_at = 0
             source.run(Step(Verb.MOVE, source.node_id, (target.node_id,), slots))
             world.checks.person_at, world.checks.is_disturbed = world.now, False
             world.checks.may_move = world.checks.may_copy = True

@@ -180,6 +180,7 @@ class World:
                 self.probes.append(entry)
                 continue
             self.count(probe, 1)
+            node.due_at = other.due_at = 0
             identity = other.planner.on_probe(node.node_id, node.myself.address, probe, self.now)
             if identity is not None:
                 self.count(identity, 1)
