@@ -1,5 +1,6 @@
 """One run: nodes start, faults happen, and when these end, the cluster must reach its shape."""
 
+import sys
 from collections.abc import Callable
 from contextlib import suppress
 from functools import partial
@@ -26,6 +27,7 @@ from .world import World
 #: To reach the shape after the faults; a step that was refused is passed over for a minute.
 _SETTLE_MS: Final = 150_000
 _SETTLE_MS_PER_NODE: Final = 10_000
+_PROGRESS_MS: Final = 20_000
 
 
 @define(eq=False)
@@ -149,6 +151,8 @@ class Run:
         for repair in due:
             repair()
         world.run_round()
+        if self.options.is_large and world.now % _PROGRESS_MS == 0:
+            print(f"{world.now // 1000} s, {world.checks.step_count} steps", file=sys.stderr)
 
     def _settle(self) -> bool:
         """Wait until the cluster has its shape; False if it rightly waits for a person."""
