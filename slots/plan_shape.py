@@ -68,7 +68,9 @@ def next_step(view: View) -> Plan:
     spare_ids = frozenset(node.node_id for node in layout.present if layout.is_idle_spare(node))
     needed = [node for node in layout.present if node.node_id not in spare_ids]
     # Idle spares do not count, because any number of them may be removed at once.
-    voters = needed + [shard.primary for shard in _orphaned(layout)]
+    # A primary that is gone without proof does: it may only be cut off.
+    lost = [shard.primary for shard in _orphaned(layout)]
+    voters = needed + [node for node in lost if not has_proof(layout, node)]
     return chosen._replace(
         voter_ids=frozenset(node.node_id for node in needed),
         quorum=len({node.label for node in voters}) // 2 + 1,

@@ -96,6 +96,14 @@ def test_a_shard_without_a_replica_is_noted_unless_a_node_shows_that_by_itself()
         assert not plan([*others, *rest]).lacks_replica
 
 
+def test_lost_primaries_whose_successors_are_idle_spares_leave_a_quorum_within_reach() -> None:
+    nodes = cluster(3)
+    lost = [node._replace(presence=Presence.LONG_SILENT) for node in nodes if node.name != "n-3"]
+    found = next_step(View((nodes[3], *lost, *(blank(node.name) for node in lost)), Shape(1, 0)))
+    assert found.step is not None
+    assert found.quorum <= len(found.voter_ids)
+
+
 def test_the_plan_warns_of_votes_that_cannot_be_spread() -> None:
     assert "2 of 4 primaries are in a" in plan(cluster(4), shards=4).warnings[0]
 
