@@ -14,8 +14,10 @@
 
 from typing import Final
 
+from attrs import evolve
+
 from . import inputs, reasons
-from .messages import NodeFlag, PlanMessage
+from .messages import NodeFlag, NodeId, PlanMessage
 from .packets import send_ping
 from .state import Link, Node
 from .turn import GossipTurn
@@ -38,11 +40,21 @@ def on_accepted(turn: GossipTurn, event: inputs.LinkAccepted) -> None:
     )
 
 
+def probe_sender(node_id: NodeId) -> NodeId:
+    """Turns a node's id into the one that its probes have, and back.
+
+    Under the real one, a member without a planner would take the link of a probe for the node's
+    new link, and close the one that is in use.
+    """
+    return node_id[::-1]
+
+
 def on_established(turn: GossipTurn, event: inputs.LinkEstablished) -> None:
     """Ping a node as soon as the link is up; a silent link would be replaced."""
     link = turn.state.links.get(event.link_id)
     if link is not None and link.probe is not None:
-        turn.send_on(link, PlanMessage(turn.header(), link.probe.text))
+        header = evolve(turn.header(), sender=probe_sender(turn.state.myself.node_id))
+        turn.send_on(link, PlanMessage(header, link.probe.text))
     if link is None or link.node is None:
         return
     link.is_up, link.local_ip, link.created_at = True, event.local_ip, turn.now

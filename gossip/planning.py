@@ -11,6 +11,7 @@ from . import commands, reasons
 from .claims import on_claim
 from .epochs import raise_current
 from .handshake import maybe_address
+from .links import probe_sender
 from .members import MAX_NODES, is_banned
 from .messages import NodeFlag, PlanMessage
 from .nodes_conf import is_node_id, is_stored_name
@@ -53,7 +54,8 @@ def on_message(turn: GossipTurn, link: Link, message: PlanMessage) -> None:
         ip, cport, sender = link.probe.ip, link.probe.cport, header.sender
         turn.close_link(link, reasons.LinkLoss.REMOVED)
     elif link.is_inbound:
-        ip, cport, sender = maybe_address(header.ip) or link.peer_ip, header.cport, header.sender
+        ip, cport = maybe_address(header.ip) or link.peer_ip, header.cport
+        sender = probe_sender(header.sender)
     elif node is not None and node.node_id == header.sender:
         ip, cport, sender = "", 0, node.node_id
     else:

@@ -51,6 +51,19 @@ def test_a_probe_reaches_the_planner_and_makes_no_member() -> None:
     (change,) = probed(started(2)).changes
     assert isinstance(change, outputs.DeliverPlanMessage)
     assert (change.is_inbound, change.ip, change.text) == (True, "10.0.0.1", b"who?")
+    assert change.sender == started(1).state.myself.node_id
+
+
+def test_a_probe_does_not_replace_the_link_to_a_member_without_a_planner() -> None:
+    world = World()
+    one, other = world.add_one("ab", has_planner=True), world.add_one("c")
+    one.must(commands.MeetNode(other.ip, other.config.port, other.config.cport))
+    world.run(3_000)
+    link = one.sees("c").link
+    one.must(commands.ProbeAddress(other.ip, other.config.cport, b"who?"))
+    world.run(500)
+    assert link is not None
+    assert one.sees("c").link is link
 
 
 def test_a_node_without_a_planner_ignores_probes() -> None:
