@@ -45,6 +45,14 @@ def _lacks_quorum(layout: Layout, node: Member) -> bool:
     return bool(votes) and 2 * sum(votes) <= len(votes)
 
 
+def _is_left_behind(node: Member, primary: Member) -> bool:
+    """Whether an empty replica was away when its primary left their shard, and began another."""
+    known = node.facts.membership
+    is_other = known.shard_id != primary.facts.membership.shard_id
+    is_empty = node.is_up and not node.facts.has_keys
+    return is_other and is_empty and primary.is_up and primary.node_id in known.member_ids
+
+
 def election(layout: Layout, shard: Shard) -> Plan:
     """What becomes of a shard whose primary is gone."""
     lost = shard.primary
@@ -63,6 +71,8 @@ def mend(layout: Layout) -> Options:
     """Shards stop counting on members that are gone. Without a quorum, they cannot."""
     for shard in layout.shards.values():
         primary = shard.primary
+        for node in [each for each in shard.members if _is_left_behind(each, primary)]:
+            yield do(Verb.DETACH, node, "leaves an empty durable shard that its primary has left")
         member_ids = primary.facts.membership.member_ids
         former_ids = [each for each in member_ids if _has_left(layout, each, primary)]
         if not former_ids or primary.facts.is_busy or not primary.is_up:

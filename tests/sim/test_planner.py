@@ -14,9 +14,10 @@ def test_clusters_keep_their_promises_and_reach_their_shape(seed: int) -> None:
     assert [each.line for each in outcomes if each.verdict is not Verdict.OK] == []
 
 
-@pytest.mark.parametrize("seed", [0, 774])
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [610, 1109])
 def test_seeds_that_have_failed_before(seed: int) -> None:
-    """A removed spare delayed a lost shard for ever; an empty durable shard kept its replica."""
+    """A replica stayed in a durable shard that its primary had left; no quorum was possible."""
     assert Run(draw(seed, None, {})).go().verdict is Verdict.OK
 
 

@@ -122,7 +122,9 @@ class DurableNode(Node):
     def run(self, step: Step) -> None:
         group, other_id = self.group, "".join(step.node_ids[:1])
         if step.verb in (Verb.FOLLOW, Verb.DETACH):
-            if self.is_member and self.known[self.myself.primary_id].slots:
+            primary = cast("DurableNode | None", self.world.by_id.get(self.myself.primary_id))
+            has_left = primary is not None and primary.group is not group
+            if self.is_member and self.known[self.myself.primary_id].slots and not has_left:
                 return
             self.group = None
         elif group is not None and group.primary_id == self.node_id:
