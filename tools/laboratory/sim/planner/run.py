@@ -109,7 +109,7 @@ class Run:
             world.start(world.create(number))
         self._settle()
         world.write()
-        self._pass(1_000)
+        self._pass(world.timeout_ms)
         self._report("form a cluster")
         self._pass(IDLE_MS)
         self._report("are idle")
