@@ -175,30 +175,43 @@ def _hunt(checkers: str, faults: str, first_seed: int = 0, **fixed: object) -> H
 
 #: Each of them succeeds with one of the seeds 0 to 199.
 HUNTS: Final[dict[Callable[[Replace], None], Hunt]] = {
-    found_by_majority: _hunt("one", "all", 3, lists_all=False, spare_count=0),
-    found_without_silent_addresses: _hunt("one", "all", 8, lists_all=True, spare_count=2),
+    found_by_majority: _hunt("one", "all", 1, lists_all=False, spare_count=0),
+    found_without_silent_addresses: _hunt("one", "all", 1, lists_all=True, spare_count=2),
     act_without_consent: _hunt("turns", ""),
-    yes_binds_nobody: _hunt("turns", "shape", 5, round_ms=100, lag_ms=600, fault_count=5),
+    # A distant actor does not hear in time that the shape has changed again.
+    yes_binds_nobody: _hunt(
+        "turns",
+        "shape",
+        6,
+        shape=Shape(3, 1),
+        spare_count=2,
+        fault_count=20,
+        pauses_ms=(300, 500, 700),
+        round_ms=100,
+        lag_ms=600,
+        late_percent=0,
+        copy_ms=0,
+    ),
     ignore_cluster_id: _hunt("one", "stranger"),
-    shape_from_dns: _hunt("still", "dns", 1, lists_all=True),
-    shape_from_command_line: _hunt("still", "shape restart", 4, fault_count=5),
-    forget_at_once: _hunt("still", "restart"),
+    shape_from_dns: _hunt("still", "dns", 13, lists_all=True),
+    shape_from_command_line: _hunt("still", "shape restart", 13, fault_count=5),
+    forget_at_once: _hunt("still", "restart", 6),
     leave_before_whole: _hunt("kept", "shape", copy_ms=8_000),
-    move_to_shard_without_replicas: _hunt("kept", "shape", 1),
+    move_to_shard_without_replicas: _hunt("kept", "shape", 27),
     give_up_by_time_with_aof: _hunt(
-        "kept", "restart outage", 13, shape=Shape(3, 0), has_aof=True, spare_count=2
+        "kept", "restart outage", 21, shape=Shape(3, 0), has_aof=True, spare_count=2
     ),
     give_up_beside_silent_node: _hunt("kept", "successor", 8, shape=Shape(3, 1), fault_count=1),
     copy_a_stranger: _hunt("kept", "stranger", 6),
-    take_over_without_proof: _hunt("owners still", "partition outage", 4),
+    take_over_without_proof: _hunt("owners still", "partition outage", 3),
     give_up_in_minority: _hunt(
-        "owners", "partition outage", 5, shape=Shape(3, 0), has_aof=False, spare_count=4
+        "owners", "partition outage", 23, shape=Shape(3, 0), has_aof=False, spare_count=4
     ),
     take_over_durable: _hunt("owners", "wipe", is_durable=True, has_aof=True),
-    leave_without_release: _hunt("members", "shape", 2, is_durable=True, has_aof=True),
-    swap_with_one_disk: _hunt("members", "shape", 65, is_durable=True, has_aof=True),
+    leave_without_release: _hunt("members", "shape", 1, is_durable=True, has_aof=True),
+    swap_with_one_disk: _hunt("members", "shape", 9, is_durable=True, has_aof=True),
     keep_any_witness: _hunt("members", "", is_durable=True, has_aof=True),
-    ready_while_copying: _hunt("ready", "rolling", copy_ms=15_000, shape=Shape(2, 1)),
+    ready_while_copying: _hunt("ready", "rolling", 2, copy_ms=15_000, shape=Shape(2, 1)),
     hand_over_to_stopping: _hunt("ready", "stop", shape=Shape(3, 2)),
     swap_without_gain: _hunt("ends", "", 4, zone_count=2),
     fight_the_person: _hunt("still", "person"),

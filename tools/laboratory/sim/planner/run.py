@@ -82,7 +82,7 @@ class Run:
             self._settle()
         kinds = [kind for kind in options.faults if kind != "outage"]
         for _ in range(options.fault_count if kinds else 0):
-            self._pass(rng.choice((0, 500, 1_500, 4_000, 10_000)))
+            self._pass(rng.choice(options.pauses_ms))
             world.write()
             kind = rng.choice(kinds)
             world.note(f"** {kind}")

@@ -50,6 +50,8 @@ class Options:
     probes_per_second: int
     #: How long messages take to reach half of the nodes.
     lag_ms: int
+    #: The times between two faults.
+    pauses_ms: tuple[int, ...] = (0, 500, 1_500, 4_000, 10_000)
     #: A server ticks more often, and has more slots; these are for speed.
     round_ms: int = 500
     slot_count: int = 120
