@@ -122,6 +122,7 @@ class Facts(NamedTuple):
     place: Place = Place()
     #: Whether it has all data of its shard.
     is_whole: bool = False
+    #: A replica that has lost its primary does not count those of its former shard.
     has_keys: bool = False
     #: Whether slots or roles are changing at this node.
     is_busy: bool = False

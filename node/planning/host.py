@@ -7,7 +7,7 @@ from ...gossip import commands
 from ...gossip.planner.host import Local, Peer
 from ...gossip.planner.messages import Declaration, Message, Probe, SilentNode
 from ...gossip.planner.wire import TEXT_CHARS_MAX, encode, from_text, to_text
-from ...gossip.state import ALL_SLOTS, Node
+from ...gossip.state import ALL_SLOTS, Node, slots_in
 from ...slots.address import Address
 from ...slots.hashing import SLOT_COUNT
 from ...slots.shape import Facts, Place, Step, Verb
@@ -77,7 +77,7 @@ class NodeHost:
         facts = Facts(
             Place(_printable(config.availability_zone), _printable(machine)),
             is_whole=self._is_whole(),
-            has_keys=key_count > 0,
+            has_keys=key_count > 0 and not self._has_only_former_keys(),
             is_large=key_count > _FEW_KEYS,
             is_busy=self._migration.is_moving or state.manual is not None or members.is_changing,
             has_open_slots=bool(state.migrating_to or state.importing_from),
@@ -101,6 +101,15 @@ class NodeHost:
         primary = state.primary_of(state.myself)
         is_orphan = primary is None or not primary.is_linked or primary.is_failing
         return replication.is_synced and (replication.is_link_up or is_orphan)
+
+    def _has_only_former_keys(self) -> bool:
+        """Whether this replica has changed shards, and lost its new primary before the copy."""
+        primary = self._state.primary_of(self._state.myself)
+        if primary is None or not primary.mask or (primary.is_linked and not primary.is_failing):
+            return False
+        if self._replication.is_synced:
+            return False
+        return not any(map(self._cluster.keys_in_slot, slots_in(primary.mask)))
 
     def _measure_memory(self) -> None:
         config = self._kernel.config

@@ -15,9 +15,9 @@ def test_clusters_keep_their_promises_and_reach_their_shape(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [610, 1109])
+@pytest.mark.parametrize("seed", [610, 1109, 10522])
 def test_seeds_that_have_failed_before(seed: int) -> None:
-    """A replica stayed in a durable shard that its primary had left; no quorum was possible."""
+    """A durable replica was left behind; no quorum was possible; an heir had the wrong keys."""
     assert Run(draw(seed, None, {})).go().verdict is Verdict.OK
 
 

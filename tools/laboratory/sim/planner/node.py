@@ -226,7 +226,10 @@ class Node(BusNode):
     def local(self) -> Local:
         now, options = self.world.now, self.world.options
         is_busy = self._job is not None or now < self._importing_until
-        state = (self.is_whole, bool(self.data), is_busy, bool(self.data))
+        has_keys, primary_id = bool(self.data), self.myself.primary_id
+        if primary_id in self.lost_at and not self.is_whole and self.known[primary_id].slots:
+            has_keys = not self.data.is_disjoint(self.known[primary_id].slots)
+        state = (self.is_whole, has_keys, is_busy, bool(self.data))
         if state != self._facts[1:5] or options.has_aof != self._facts.has_aof:
             self._facts = Facts(
                 self.place, *state, has_aof=options.has_aof, is_durable=options.is_durable
