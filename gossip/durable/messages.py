@@ -18,7 +18,7 @@ class VoteRequest:
 
     term: int
     position: Position
-    #: The record that appointed the witness, if there is one.
+    #: The record that appointed the receiver as the witness; None for a member.
     witness_since: Version | None
     #: The term whose primary has resigned in favour of the sender; 0 if none has.
     resigned: int = 0

@@ -45,9 +45,11 @@ def start_pre_vote(turn: MemberTurn) -> None:
 
 def _request_votes(turn: MemberTurn, term: int) -> None:
     state, config = turn.state, turn.config
-    since = None if config.witness is None else config.witness.since
+    witness = config.witness
     for voter in config.voters:
         if voter != state.node_id:
+            # A member that has lost its log or has left must not answer as a witness, without one.
+            since = witness.since if witness is not None and voter == witness.node_id else None
             turn.send(voter, VoteRequest(term, state.position, since, state.resigned))
     _count_votes(turn)
 

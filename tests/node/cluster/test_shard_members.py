@@ -1,11 +1,14 @@
 """Nodes join and leave durable shards; one is in memory, and the test speaks for the others."""
 
+from random import Random
 from typing import Final
 
 import pytest
 
 from clustrio.gossip.durable import messages
-from clustrio.gossip.durable.records import Position, Version
+from clustrio.gossip.durable.core import Member
+from clustrio.gossip.durable.records import ConfigEntry, Position, ShardConfig, Version, Witness
+from clustrio.gossip.durable.state import HardState
 from clustrio.gossip.durable.wire import BusMessage, WitnessOffered, message_text
 from clustrio.gossip.messages import NodeFlag
 from clustrio.gossip.state import Link, Node
@@ -113,6 +116,23 @@ def test_a_witness_that_has_become_a_replica_still_votes_as_the_witness() -> Non
     for candidate in (REPLICA, OTHER):
         node.hear(candidate, messages.VoteRequest(2, Position(1, 9), since))
     assert node.sent == [messages.Vote(2, 2)]
+
+
+@pytest.mark.parametrize("shard_id", ["ours", "another"])
+def test_a_member_without_its_log_does_not_vote_as_a_witness(shard_id: str) -> None:
+    """It would compare no logs, and so elect a member that lacks acknowledged writes."""
+    node, version = Durable(), Version(1, 3)
+    node.shard.join(shard_id)
+    config = ShardConfig(version, (node.id, REPLICA), 1, witness=Witness(WITNESS, version))
+    log, slots = (ConfigEntry(0, 9, config),), node.shard.slots
+    stale = Member(
+        REPLICA, "ours", 2000, Random(1), slots, 0, hard_state=HardState(1), history=log, end=9
+    )
+    requests = {each.receiver: each.message for each in stale.tick(60_000).send}
+    node.hear(REPLICA, requests[node.id], shard_id="ours")
+    assert node.sent == []
+    node.hear(REPLICA, requests[WITNESS], shard_id="ours")
+    assert node.sent == [messages.Vote(0, 0)]
 
 
 def test_the_log_of_a_former_shard_does_not_count_after_a_crash(
