@@ -58,6 +58,7 @@ class Run:
         self._shape = options.shape
         #: Whether all shapes so far had some.
         self._has_had_replicas = options.shape.replicas > 0
+        self._has_had_person = False
         #: When faults end, and how.
         self._repairs: list[tuple[int, Callable[[], None]]] = []
 
@@ -91,7 +92,8 @@ class Run:
             world.checks.is_disturbed |= kind != "person"
         while self._repairs:
             self._round()
-        if world.checks.person_at is not None:
+        if self._has_had_person:
+            # A shape that was set since then may have been lost with its only disk.
             self._pass(4 * world.timeout_ms)
             self._declare()
         if self._settle():
@@ -366,7 +368,7 @@ class Run:
             source, target = self._rng.sample(owners, 2)
             slots = SlotSet.of(list(source.myself.slots)[::2])
             source.planner.on_manual_change(world.now)
-            source.due_at = 0
+            source.due_at, self._has_had_person = 0, True
             source.run(Step(Verb.MOVE, source.node_id, (target.node_id,), slots))
             world.checks.person_at, world.checks.is_disturbed = world.now, False
             world.checks.may_move = world.checks.may_copy = True
