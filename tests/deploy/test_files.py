@@ -71,6 +71,13 @@ def test_directives_restart_the_pods_but_the_shape_does_not() -> None:
 
 
 @needs_helm
+def test_a_date_is_a_tag_although_helm_reads_it_as_a_float(tmp_path: Path) -> None:
+    (path := tmp_path / "values.yaml").write_text("image: {tag: 20261226}")
+    output = helm("template", "cache", f"--values={path}", values=()).must().out
+    assert 'image: "clustrio:20261226"' in output
+
+
+@needs_helm
 @pytest.mark.parametrize(
     ("value", "words"),
     [

@@ -39,7 +39,9 @@ imagePullSecrets:
 
 {{- /* What all containers have in common; more variables may follow. */ -}}
 {{- define "clustrio.container" -}}
-image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}"
+{{- /* Numbers in files are floats, which would be written as 2.0261226e+07. */ -}}
+{{- $tag := .Values.image.tag | default .Chart.AppVersion -}}
+image: "{{ .Values.image.repository }}:{{ ternary (int64 $tag) $tag (kindIs "float64" $tag) }}"
 imagePullPolicy: {{ .Values.image.pullPolicy }}
 terminationMessagePolicy: FallbackToLogsOnError
 securityContext:
