@@ -279,6 +279,9 @@ class Planner:
             self._broadcast(status)
         elif self._new_links:
             self._host.send(self._new_links, status)
+        if self._new_links and self._round is not None:
+            # Otherwise, the first step of a new cluster would wait until its round has expired.
+            self._host.send(self._new_links, Proposal(self._round.sent_at, self._round.step))
         self._new_links = []
 
     # ---- planning ----

@@ -112,8 +112,9 @@ class Checks:
             raise Violation("one", f"{node.name} meets {other.name}, of another cluster or of none")
 
     def on_proposal(self, actor_id: str, proposal: Proposal) -> None:
-        self._rounds.pop(actor_id, None)
-        if proposal.step is not None:
+        if proposal.step is None:
+            self._rounds.pop(actor_id, None)
+        elif self._rounds.get(actor_id, (-1,))[0] != proposal.sent_at:
             self._rounds[actor_id] = (proposal.sent_at, {})
 
     def on_consent(self, voter: Node, actor_id: str, consent: Consent) -> None:
