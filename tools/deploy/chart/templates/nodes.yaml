@@ -18,7 +18,7 @@ spec:
       annotations:
         clustrio/directives: {{ include "clustrio.directives" . | sha256sum | quote }}
         {{- range $name, $value := .Values.podAnnotations }}
-        {{ quote $name }}: {{ quote $value }}
+        {{ quote $name }}: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}
         {{- end }}
     spec:
       {{- include "clustrio.pod" . | nindent 6 }}
