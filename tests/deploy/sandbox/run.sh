@@ -16,8 +16,7 @@ group() { echo "/sys/fs/cgroup/$1$(grep "[:=,]$1[:,]" /proc/self/cgroup | cut -d
 clean_up() {
     trap '' INT TERM HUP
     echo "cleaning up" || true
-    jobs -p | xargs --no-run-if-empty kill -KILL 2>/dev/null || true
-    wait 2>/dev/null
+    { jobs -p | xargs --no-run-if-empty kill -KILL; wait; } 2>/dev/null || true
     while read -r top; do
         for _ in $(seq 300); do
             [ -d "$top" ] || break
