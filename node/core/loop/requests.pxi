@@ -45,8 +45,9 @@ cdef inline uint32_t name_hash(const char *name, size_t size) noexcept:
 cdef inline bint is_foreign(Store store, Word *key) noexcept:
     """Whether a key has a value of a type that the core doesn't know."""
     cdef Entry *entry = store.find(key.at, key.size).entry
-    return (entry != NULL and entry.shape & OBJECT
-            and not isinstance(<object>reference_of(entry).value, Collection))
+    if entry == NULL or not entry.shape & OBJECT:
+        return entry != NULL and entry.shape & KIND_MASK == EXTENSION
+    return not isinstance(<object>reference_of(entry).value, Collection)
 
 
 cdef bint may_wait(Store store, CommandBase command, Word *words, int count) noexcept:

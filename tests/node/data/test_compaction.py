@@ -4,9 +4,12 @@ from random import Random
 
 import pytest
 
+from clustrio.extension import Change, watches
 from clustrio.node.core import IS_COMPILED
+from clustrio.node.extensions import watching
+from clustrio.node.modules.json.documents import Document
 
-from ..harness import MemoryNode
+from ..harness import MemoryNode, unobserved_node
 
 pytestmark = pytest.mark.skipif(not IS_COMPILED, reason="the plain core packs nothing")
 
@@ -115,3 +118,20 @@ def test_commands_find_the_same_documents_in_either_form(seed: int) -> None:
         pack_all(packed)
         packed.session.db.move_out(1 << 40, True)
     assert plain.call("DEBUG", "DIGEST") == packed.call("DEBUG", "DIGEST")
+
+
+def test_a_function_that_watches_documents_hears_of_packed_ones(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(watching, "_WATCHES", [])
+    changes: list[Change] = []
+
+    @watches(Document)
+    def note(change: Change) -> None:
+        changes.append(change)
+
+    node = unobserved_node()
+    node.call("JSON.SET", "key", "$", "1")
+    pack_all(node)
+    node.call("DEL", "key")
+    assert (changes[-1].key, changes[-1].value) == (b"key", None)
