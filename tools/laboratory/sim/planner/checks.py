@@ -185,7 +185,15 @@ class Checks:
         if step.verb is Verb.GIVE_UP:
             # Without an AOF, a node that is silent for too long counts as having nothing.
             is_late = self._is_long_outage() and not world.options.has_aof
-            holders = [each for each in holders if not is_late or node.reaches(each)]
+            if is_late:
+                # That ends when it is back, but nobody can know so before a link is open.
+                since = world.now - world.timeout_ms
+                holders = [
+                    each
+                    for each in holders
+                    if node.reaches(each)
+                    and (each.started_at < since or each.node_id in node.outbound)
+                ]
             if holders and holders[0].node_id in node.known:
                 raise Violation("kept", f"{node.name} gives up what {holders[0].name} has")
             self._excused |= lost.slots

@@ -71,7 +71,7 @@ class Node(BusNode):
         #: Until when its planner sleeps.
         self.due_at = 0
         self.addresses_seen: list[Address] = []
-        self._loaded_at = 0
+        self.started_at = self._loaded_at = 0
         self._copied_at: int | None = None
         #: A move or a change of roles, and when it is complete.
         self._job: tuple[Step, int] | None = None
@@ -81,7 +81,7 @@ class Node(BusNode):
     def start(self, address: Address) -> None:
         world, options = self.world, self.world.options
         self.start_bus(address)
-        self.due_at = 0
+        self.started_at, self.due_at = world.now, 0
         self.copy_of, self._copied_at, self._job = "", None, None
         self.is_stopping = self.is_saving = False
         self._loaded_at = world.now + _LOAD_MS * bool(self.data)
@@ -219,7 +219,10 @@ class Node(BusNode):
                 if node.copy_of == other.node_id and node.reaches(other):
                     node.data = other.data
             other.take(step.slots)
-            self.hear(other)
+            # A server tells the source and all others in the same turn, not a round apart.
+            for link in list(other.inbound.values()):
+                if link.ends_at is None:
+                    link.opener.hear(other)
 
     # ---- what the planner asks for ----
 
