@@ -14,7 +14,7 @@ build() { buildah --root "$images/store" --runroot "$images/run" --storage-drive
 exists() { build inspect --type image "$1" >/dev/null 2>&1; }
 
 stand_in() { # TAG PACKAGES
-    exists "docker.io/library/python:$1" && return
+    exists "localhost/python:$1" && return
     echo "making a stand-in for the image python:$1"
     local files=$images/python-$1.files box
     [ -s "$files" ] || mmdebstrap --quiet --variant=essential --format=tar \
@@ -25,7 +25,7 @@ stand_in() { # TAG PACKAGES
     build add --quiet "$box" "$files" /
     build config --env PATH=/usr/local/bin:/usr/sbin:/usr/bin "$box"
     [ -z "$2" ] || build config --env PIP_NO_INDEX=1 --env PIP_FIND_LINKS=/wheels "$box"
-    build commit --quiet --rm "$box" "docker.io/library/python:$1" >/dev/null
+    build commit --quiet --rm "$box" "localhost/python:$1" >/dev/null
     rm "$files"
 }
 
@@ -69,7 +69,7 @@ if [ "$way" = quick ]; then overlay; else build tag localhost/built localhost/cl
 
 # Each pod also has a container that only holds its namespaces.
 if ! exists localhost/pause:test; then
-    box=$(build from --pull-never docker.io/library/python:3.13-slim)
+    box=$(build from --pull-never localhost/python:3.13-slim)
     build config --entrypoint '["sleep", "infinity"]' "$box"
     build commit --quiet --rm "$box" localhost/pause:test >/dev/null
 fi
