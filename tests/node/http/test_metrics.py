@@ -24,7 +24,7 @@ _REPLICA_INFO = (
 needs_promtool = pytest.mark.skipif(
     shutil.which("promtool") is None, reason="promtool is not installed (Debian: prometheus)"
 )
-_PLAN_INFO = "cluster_plan_pending:0\r\ncluster_plan_given_up_slots:0\r\n"
+_PLAN_INFO = "cluster_plan_pending:0\r\ncluster_plan_steps:0\r\ncluster_plan_given_up_slots:0\r\n"
 _CURVE_INFO = "miss_ratio_curve:1=0.2,2=0.1\r\n"
 
 
