@@ -5,6 +5,7 @@ import pytest
 from .soak import JOBS, arguments_of, soak
 
 
+@pytest.mark.slow
 def test_a_failure_is_shown_with_the_command_that_repeats_it(
     capsys: pytest.CaptureFixture[str],
 ) -> None:

@@ -295,6 +295,7 @@ def test_close_keeps_nothing_of_an_endless_script(tmp_path: Path, *, has_aof: bo
         assert server.client().keys() == ([b"before"] if has_aof else [])
 
 
+@pytest.mark.slow
 def test_a_server_that_is_never_closed_ends_with_its_program(tmp_path: Path) -> None:
     program = f"""
 import clustrio, os, sys

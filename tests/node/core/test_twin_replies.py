@@ -132,6 +132,7 @@ def _transcript(seed: int) -> list[str]:
     return lines
 
 
+@pytest.mark.slow
 def test_both_cores_reply_the_same() -> None:
     seeds = range(14)
     process = subprocess.run(

@@ -73,6 +73,7 @@ def test_changes_of_scripts_and_transactions_are_logged_together() -> None:
     )
 
 
+@pytest.mark.slow
 def test_lua_keeps_little_of_what_it_has_freed(node: MemoryNode) -> None:
     scripts = node.machine.parts[Scripts]
     fill = "local t = {} for i = 1, 40000 do t[i] = {string.rep('x', i % 300) .. i} end return #t"

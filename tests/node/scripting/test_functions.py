@@ -377,6 +377,7 @@ def _wait_until_served(client: RawClient) -> None:
 
 
 @pytest.mark.redis_model
+@pytest.mark.slow
 def test_scripts_in_a_cluster_agree_with_a_real_server() -> None:
     arguments = ("--cluster-enabled", "yes", "--enable-debug-command", "yes")
     with start_clustrio(*arguments) as ours, REDIS_8_8.start(*arguments) as theirs:
