@@ -1,4 +1,4 @@
-"""A node that ends for lack of memory says so."""
+"""A node that lacks memory says so."""
 
 import resource
 from contextlib import suppress
@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from clustrio.node.core import IS_COMPILED
 from clustrio.node.runtime.system.crashes import reporting_lack_of_memory
 from clustrio.node.runtime.system.log import RedisLog
 
@@ -30,7 +31,8 @@ def test_the_log_names_the_reason(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-def test_a_server_that_cannot_read_a_request_says_why_it_ends() -> None:
+@pytest.mark.skipif(not IS_COMPILED, reason="the plain core does not ask for memory in advance")
+def test_a_server_that_cannot_read_a_request_says_so_and_goes_on() -> None:
     with start_clustrio() as server, server.connect() as client:
         pages = int(Path(f"/proc/{server.pid}/statm").read_text().split()[0])
         limit = pages * resource.getpagesize() + 20_000_000
@@ -39,6 +41,8 @@ def test_a_server_that_cannot_read_a_request_says_why_it_ends() -> None:
             client.sendall(b"*2\r\n$4\r\nECHO\r\n$400000000\r\n")
             for _ in range(400):
                 client.sendall(bytes(1_000_000))
-        wait_for(lambda: not server.is_running())
-        assert "out of memory" in server.log()
+        wait_for(lambda: "no memory for a request" in server.log())
+        with server.connect() as other:
+            other.sendall(b"PING\r\n")
+            assert other.recv(100) == b"+PONG\r\n"
         assert "file a bug" not in server.log()
