@@ -22,7 +22,7 @@ from .options import access_of, add_address, add_timeout, natural, seed_address,
 from .screen import Report, Screen, count
 
 _POLL_S: Final = 0.2
-#: A node may be blocked for a moment, until it has heard from the others.
+#: A node may be blocked or lack nodes for a moment, until it has heard from the others.
 _BLOCKED_S: Final = 5.0
 #: The address may be a name for several nodes, of which some are starting or stopping.
 _ABSENT_S: Final = 20.0
@@ -46,7 +46,8 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
         raise UsageError("--off sets no shape: leave out --shards and --replicas")
     kept: list[str] | None = options.wait_to_keep
     waits = options.wait or kept is not None
-    is_over = _is_at_rest if kept is None else partial(_needs_only, kept)
+    is_over = _is_done if kept is None else partial(_needs_only, kept)
+    is_success = _is_at_rest if kept is None else is_over
     patience_s = min(_ABSENT_S, options.timeout) if waits else 0
     with Connection(seed_address(options.address), access_of(options)) as connection:
         ask = partial(_patiently, connection, screen, patience_s)
@@ -63,7 +64,7 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
     for text in plan.warnings:
         screen.say(f"  warning: {text}", "yellow")
     fields = plan.as_json() | {"needed": plan.needed_names}
-    return Report(is_over(plan) if waits else plan.state != "blocked", fields)
+    return Report(is_success(plan) if waits else plan.state != "blocked", fields)
 
 
 def _declare(options: argparse.Namespace, connection: Connection) -> NodePlan:
@@ -108,10 +109,12 @@ def _plan(connection: Connection) -> NodePlan:
     return plan
 
 
+def _is_done(plan: NodePlan) -> bool:
+    return not plan.is_pending
+
+
 def _is_at_rest(plan: NodePlan) -> bool:
-    return plan.state in ("done", "off") or (
-        plan.state == "needs-nodes" and plan.shards is not None
-    )
+    return _is_done(plan) or (plan.state == "needs-nodes" and plan.shards is not None)
 
 
 def _needs_only(names: list[str], plan: NodePlan) -> bool:
