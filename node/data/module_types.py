@@ -172,6 +172,11 @@ def is_defined(name: str) -> bool:
     return name in _TYPES
 
 
+def defined_types() -> Iterable[type[Value]]:
+    """The classes of all types whose code has been imported."""
+    return _TYPES.values()
+
+
 def maybe_type(name: str) -> type[Value] | None:
     """The class of a type; None if no extension has it."""
     if name not in _TYPES and name in _EXPECTED:

@@ -12,7 +12,7 @@ from pkgutil import iter_modules
 
 from ....node import modules
 from ....node.commands import load_families
-from ....node.data.module_types import PackedValue, Value
+from ....node.data.module_types import defined_types
 from ....node.extensions.declaring import DECLARED, TABLE
 from .. import ROOT
 from . import write_or_check
@@ -29,8 +29,8 @@ def _lines() -> Iterator[str]:
         import_module(name)
         types = [
             each.type_name()
-            for each in (*Value.__subclasses__(), *PackedValue.__subclasses__())
-            if each.module_id and f"{each.__module__}.".startswith(f"{name}.")
+            for each in defined_types()
+            if f"{each.__module__}.".startswith(f"{name}.")
         ]
         yield "\t".join([module.name, *sorted(types)])
         for command, (declaration, _) in DECLARED.items():
