@@ -46,6 +46,8 @@ class Chore:
     share: float
     #: The event under which LATENCY records a long step, if any.
     latency_event: str
+    #: Whether clients must be served between any two of its steps.
+    is_once_per_turn: bool
     _on_wake: Callable[["Chore"], None]
     is_awake: bool = False
     #: When its next step is due, even if clients are waiting.
@@ -87,10 +89,13 @@ class Chores:
         high_backlog: int,
         share: float = LEAST_SHARE,
         latency_event: str = "",
+        is_once_per_turn: bool = False,
     ) -> Chore:
         """Register a chore, which sleeps; see `Chore` for the arguments."""
         assert name not in self._by_name, name
-        chore = Chore(name, step, backlog, high_backlog, share, latency_event, self._on_wake)
+        chore = Chore(
+            name, step, backlog, high_backlog, share, latency_event, is_once_per_turn, self._on_wake
+        )
         self._by_name[name] = chore
         return chore
 
@@ -135,11 +140,14 @@ class Chores:
         """Clients are waiting: run only the steps that the chores' shares call for."""
         started_ns = now_ns = self.timer()
         turn_ns = min(max(_TURN_NS, started_ns - self._rested_since_ns), _LONGEST_TURN_NS)
-        while self.awake and now_ns - started_ns < turn_ns:
-            chore = min(self.awake, key=_DUE)
-            if chore.due_ns > now_ns:
+        done: list[Chore] = []
+        while now_ns - started_ns < turn_ns:
+            chore = min((each for each in self.awake if each not in done), key=_DUE, default=None)
+            if chore is None or chore.due_ns > now_ns:
                 break
             now_ns = self._run(chore, turn_ns)
+            if chore.is_once_per_turn:
+                done.append(chore)
         self._rested_since_ns = now_ns
 
     def run_until(self, is_time_up: Callable[[], bool]) -> None:

@@ -84,6 +84,8 @@ class Checks:
         self.postpone: Postponement | None = None
         #: The same for writes to large values that a snapshot needs; the loop passes those here.
         self.await_snapshot: Postponement | None = None
+        #: The same for writes to a full cache, before any check has made room for them.
+        self.await_room: Postponement | None = None
         #: Called with each executed request, by MONITOR; and with its reply, by COMMANDLOG.
         self.monitor: Monitor | None = None
         self.note_sizes: Callable[[Session, Command, list[bytes], bytes], None] | None = None

@@ -246,6 +246,8 @@ class Gate(Checks):
         checked = command.as_sent(args)
         if self.postpones_first and self.postpone and self.postpone(session, checked, args):
             return b""
+        if self.await_room is not None and self.await_room(session, checked, args):
+            return b""
         try:
             if self._check(session, checked, args):
                 return self.heard(session, b"")

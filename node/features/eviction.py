@@ -6,6 +6,7 @@ it is enabled only while a limit is set, and the clients' buffers are measured o
 A command waits only for a few evictions. If more are needed, because the limit was lowered or a
 value was huge, a chore does the rest. Until it has finished, commands only make room for what they
 add. Once a cache is full, the chore also keeps a little memory free, so that few commands wait.
+While making room is slow, writers take turns (`writer_queue.py`), and reads leave it to them.
 """
 
 from collections.abc import Callable
@@ -23,14 +24,15 @@ from ..dispatch.session import Session
 from ..dispatch.transaction import flags_of
 from ..errors import NO_MEMORY, OUT_OF_MEMORY
 from .client_eviction import clients_bytes, next_check_ms
+from .writer_queue import WriterQueue
 
 #: Keys evicted between two reads of the clock.
 _BATCH: Final = 32
-#: The memory that a full cache keeps free: a share of the limit, up to a size. Small caches keep
-#: none, because each of their keys counts.
+#: The memory that a full cache keeps free: a share of the limit, up to a size.
 _RESERVE_SHARE: Final = 0.005
 _RESERVE_MAX_BYTES: Final = 4 << 20
-_RESERVE_FROM_LIMIT_BYTES: Final = 32 << 20
+#: Smaller caches keep no reserve, because each of their keys counts, and postpone no writers.
+_LARGE_LIMIT_BYTES: Final = 32 << 20
 _WARNING_PAUSE_MS: Final = 60_000
 #: The adaptive policy: its least samples, and its ghosts for each key, up to a share of the limit.
 _ADAPTIVE_SAMPLES: Final = 8
@@ -61,6 +63,7 @@ class Eviction:
         self._chore = kernel.chores.add(
             "eviction", self._step, self._backlog, high_backlog=4 * _RESERVE_MAX_BYTES
         )
+        self._writers = WriterQueue(clients, kernel.chores)
 
     def set_limit(self, limit_bytes: int) -> None:
         """Apply a new value of `maxmemory`; 0 means no limit."""
@@ -68,6 +71,7 @@ class Eviction:
         self._evicted_before = self._kernel.keyspace.budget.evicted_count
         self._kernel.keyspace.measure(bool(limit_bytes))
         self._gate.set_check(Step.MEMORY, self._before_command if limit_bytes else None)
+        self._gate.await_room = self._postpone if limit_bytes >= _LARGE_LIMIT_BYTES else None
         self._kernel.keyspace.measure_metadata()
         self.unaccounted_bytes = 0
         self._measure_clients()
@@ -123,7 +127,18 @@ class Eviction:
         )
         self._measure_clients()
 
+    def _postpone(self, session: Session, command: Command, args: list[bytes]) -> bool:
+        return (
+            self._needs_room
+            # No chore runs during a busy script, and the client must learn of that.
+            and self._gate.check_busy is None
+            and _takes_memory(session, command)
+            and self._writers.postpone(session, args)
+        )
+
     def _before_command(self, session: Session, command: Command, args: list[bytes]) -> None:
+        if self._writers.is_slow and self._gate.await_room and _is_quick_read(session, command):
+            return
         if self.make_room():
             return
         if self.unaccounted_bytes:
@@ -131,13 +146,7 @@ class Eviction:
             self.set_unaccounted(0)
             if self.make_room():
                 return
-        is_control = Trait.IMMEDIATE in command.traits and command.keys_of is None
-        if session.queue is None or is_control:
-            takes_memory = Flag.DENYOOM in flags_of(session, command)
-        else:
-            # Queued requests use memory, whatever they do.
-            takes_memory = True
-        if takes_memory:
+        if _takes_memory(session, command):
             raise OUT_OF_MEMORY if has_memory() else NO_MEMORY
 
     def _is_short(self) -> bool:
@@ -179,17 +188,24 @@ class Eviction:
         is_ignored = kernel.keyspace.is_replica and kernel.config.replica_ignore_maxmemory
         return is_ignored or kernel.clock.is_paused or kernel.clock.is_loading
 
+    @property
+    def _needs_room(self) -> bool:
+        return self._excess_bytes() > 0 and not self._is_suspended
+
     def make_room(self) -> bool:
         """Evict keys until the limit is met; False if the policy permits no more evictions.
 
         If that takes longer than a request may be delayed, the rest is left to the chore.
         """
-        if self._excess_bytes() <= 0 or self._is_suspended:
+        if not self._needs_room:
             return not self._is_short()
         timer, budget = self._kernel.timer, self._kernel.keyspace.budget
+        started_ns = timer()
         self._kernel.defrag.catch_up()
         ends_ns = timer() + _time_limit_ns(self._kernel.config.maxmemory_eviction_tenacity)
-        if not self._evict(budget.limit_bytes, lambda: timer() > ends_ns):
+        has_victim = self._evict(budget.limit_bytes, lambda: timer() > ends_ns)
+        self._writers.note(timer() - started_ns)
+        if not has_victim:
             self._set_overdraft(0)
             return False
         if budget.used_bytes > budget.limit_bytes:
@@ -202,7 +218,7 @@ class Eviction:
         budget = self._kernel.keyspace.budget
         target_bytes = budget.limit_bytes - self._overdraft_bytes
         has_been_full = budget.evicted_count != self._evicted_before
-        if has_been_full and self.limit_bytes >= _RESERVE_FROM_LIMIT_BYTES:
+        if has_been_full and self.limit_bytes >= _LARGE_LIMIT_BYTES:
             target_bytes -= min(int(self.limit_bytes * _RESERVE_SHARE), _RESERVE_MAX_BYTES)
         return target_bytes
 
@@ -267,6 +283,18 @@ class Eviction:
             self._measure_clients()
         # An index also grows without any write, while it indexes the existing keys.
         self._kernel.keyspace.measure_metadata()
+
+
+def _takes_memory(session: Session, command: Command) -> bool:
+    is_control = Trait.IMMEDIATE in command.traits and command.keys_of is None
+    if session.queue is None or is_control:
+        return Flag.DENYOOM in flags_of(session, command)
+    # Queued requests use memory, whatever they do.
+    return True
+
+
+def _is_quick_read(session: Session, command: Command) -> bool:
+    return session.queue is None and Flag.FAST in command.flags and not command.is_write
 
 
 def _time_limit_ns(tenacity: int) -> int:

@@ -1,14 +1,14 @@
 """Gives the running snapshot its turns, and lets clients wait for large values that it needs."""
 
 from collections.abc import Callable
-from functools import partial
 from typing import Final
 
+from ..dispatch.chore_waits import ChoreWait
 from ..dispatch.clients import Clients
 from ..dispatch.gate import Gate
 from ..dispatch.kernel import Kernel
 from ..dispatch.registry import Command
-from ..dispatch.session import ClientKind, Session, Wait
+from ..dispatch.session import Session
 from ..formats.rdb.layout import Layout
 from .snapshot import LARGE_BYTES, Snapshot
 from .spool import Spill, Spool, no_spill
@@ -17,17 +17,6 @@ from .spool import Spill, Spool, no_spill
 _SHARE: Final = 0.25
 #: The share doesn't grow with the number of keys: nothing piles up while they wait.
 _HIGH_BACKLOG_KEYS: Final = 1 << 40
-
-
-class _ValueWait(Wait):
-    """The client did not ask to wait, so it may hang up and still expect its writes to run."""
-
-    def __init__(self, hurry: Callable[[], None]) -> None:
-        super().__init__("paused", None, bytes, lambda: None)
-        self._hurry = hurry
-
-    def on_hangup(self) -> None:
-        self._hurry()
 
 
 class Snapshots:
@@ -45,8 +34,6 @@ class Snapshots:
         )
         #: When the next key is due, while `rdb-key-save-delay` is set.
         self._due_ns = self._delay_ns = 0
-        #: The ids of the clients that have hung up while they waited for this snapshot.
-        self._hung_up: set[int] = set()
 
     def connect(self, spill: Spill) -> None:
         """Set the temporary files of the node."""
@@ -60,7 +47,6 @@ class Snapshots:
             assert self.current.is_aborted or not self.current.is_walking
             self._step(bool)
         kernel = self._kernel
-        self._hung_up.clear()
         snapshot = self.current = Snapshot(kernel, layout, Spool(self.spill), large_bytes)
         self._on_step, self._gate.await_snapshot = on_step, self._postpone
         # Like a child process of Redis, it keeps the value with which it began.
@@ -99,25 +85,13 @@ class Snapshots:
     def _postpone(self, session: Session, command: Command, args: list[bytes]) -> bool:
         """Park a client that is about to change a large value, until the snapshot has it."""
         snapshot = self.current
-        may_wait = session.may_block and session.kind not in (ClientKind.MASTER, ClientKind.REPLICA)
-        if snapshot is None or not (may_wait and command.is_write and command.keys_of):
+        if snapshot is None or not (command.is_write and command.keys_of):
             return False
-        if session.id in self._hung_up:
+        if not ChoreWait.is_possible(session):
             return False
-        wait = _ValueWait(partial(self._on_hangup, session))
-        resume = partial(self._resume, session, wait)
-        if not any(snapshot.hurry(session.db, key, resume) for key in command.keys_of(args)):
+        wait = ChoreWait(self._clients, session)
+        if not any(snapshot.hurry(session.db, key, wait.end) for key in command.keys_of(args)):
             return False
-        session.backlog.insert(0, args)
-        self._clients.park(session, wait)
+        wait.begin(args)
         self.wake()
         return True
-
-    def _on_hangup(self, session: Session) -> None:
-        """Run all of its requests now, because the first reply may end the connection."""
-        self._hung_up.add(session.id)
-        self._clients.unpark(session, b"")
-
-    def _resume(self, session: Session, wait: Wait) -> None:
-        if session.wait is wait:
-            self._clients.unpark(session, b"")

@@ -49,6 +49,15 @@ def test_the_share_grows_with_the_backlog(pass_ns: int, backlog: int, share: flo
     assert chore.spent_ns / SECOND_NS == pytest.approx(share, rel=0.05)
 
 
+def test_clients_are_served_between_the_steps_of_a_chore_that_asks_for_it() -> None:
+    time = Time()
+    once = time.chores.add("once", lambda _: True, int, high_backlog=1, is_once_per_turn=True)
+    once.wake()
+    other = time.add("other", HIGH)
+    time.chores.run_due()
+    assert (once.steps, other.steps, once.is_awake) == (1, 1, True)
+
+
 def test_long_passes_do_not_starve_a_chore_that_is_far_behind() -> None:
     time = Time()
     chore = time.add("one", HIGH)

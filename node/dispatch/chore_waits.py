@@ -1,0 +1,49 @@
+"""Lets a request wait for a chore, while other clients are served.
+
+The client has not asked to wait, so it may hang up, and still expect its writes to run.
+"""
+
+from collections.abc import Callable
+
+from .clients import Clients
+from .session import ClientFeature, ClientKind, Session, Wait
+
+
+class _HungUp(ClientFeature):
+    """All requests of this client run at once, because the first reply may end the connection."""
+
+
+class ChoreWait(Wait):
+    """A request that is back at the head of its client's backlog, until `end`."""
+
+    def __init__(
+        self,
+        clients: Clients,
+        session: Session,
+        release: Callable[["ChoreWait"], None] = lambda wait: None,
+    ) -> None:
+        super().__init__("paused", None, bytes, lambda: release(self))
+        self._clients, self.session = clients, session
+
+    @staticmethod
+    def is_possible(session: Session) -> bool:
+        """Scripts, transactions and the links of replication cannot wait."""
+        return (
+            session.may_block
+            and session.kind not in (ClientKind.MASTER, ClientKind.REPLICA)
+            and _HungUp not in session.features
+        )
+
+    def begin(self, args: list[bytes]) -> None:
+        """Park the client."""
+        self.session.backlog.insert(0, args)
+        self._clients.park(self.session, self)
+
+    def end(self) -> None:
+        """Let the request be checked again, unless something else has ended the wait."""
+        if self.session.wait is self:
+            self._clients.unpark(self.session, b"")
+
+    def on_hangup(self) -> None:
+        self.session.start(_HungUp())
+        self.end()
