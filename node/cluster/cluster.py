@@ -106,7 +106,7 @@ class Cluster:
         #: Whether the data came from a former primary, as long as the replica is not synchronized.
         self.has_older_data = False
         self.trimmer = SlotTrimmer(kernel)
-        self.marks = OpenSlotSender(kernel, replication, self.view.table)
+        self.marks = OpenSlotSender(replication, self.view.table)
         #: Notified of moved slots and of a new role.
         self.listeners: list[ClusterListener] = []
         #: None without `cluster-join`.

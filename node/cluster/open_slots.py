@@ -12,7 +12,6 @@ from typing import Final
 from ...gossip.commands import NoteOpenSlots
 from ...slots.table import SlotTable
 from ..data.propagation import encode_command
-from ..dispatch.kernel import Kernel
 from ..dispatch.session import Session
 from ..errors import CommandError
 from ..replication.state import Replication
@@ -20,8 +19,6 @@ from ..values.numbers import parse_integer
 
 #: The time limit for replicas to confirm the marks.
 ACK_TIMEOUT_MS: Final = 2000
-#: Replicas that have been silent for longer are not waited for.
-_HEALTHY_MS: Final = 5000
 _MIGRATING: Final = b"MIGRATING"
 _IMPORTING: Final = b"IMPORTING"
 _TAKEN: Final = b"TAKEN"
@@ -33,8 +30,7 @@ Marks = Mapping[int, str]
 class OpenSlotSender:
     """Sends the migration marks of one node to its replicas."""
 
-    def __init__(self, kernel: Kernel, replication: Replication, table: SlotTable) -> None:
-        self._kernel = kernel
+    def __init__(self, replication: Replication, table: SlotTable) -> None:
         self._replication = replication
         self._table = table
         #: The marks sent last; None if there were none yet.
@@ -81,12 +77,8 @@ class OpenSlotSender:
         timeout_ms: int = ACK_TIMEOUT_MS,
     ) -> bytes:
         """Do something once the healthy replicas have these marks; returns the reply, if due."""
-        now_ms = self._kernel.clock.now_ms
-        healthy = sum(
-            peer.gets_stream and peer.silence_ms(now_ms) <= _HEALTHY_MS
-            for peer in self._replication.peers
-        )
-        may_wait = healthy and session.may_block
+        waits = self._replication.waits
+        may_wait = waits.healthy_count and session.may_block
         if not may_wait or not self.propagate(migrating, importing, taken):
             return act()
 
@@ -100,7 +92,7 @@ class OpenSlotSender:
             self.propagate_current()
             return error.encoded()
 
-        return self._replication.waits.wait_until_known(session, healthy, timeout_ms, finish)
+        return waits.wait_until_known(session, timeout_ms, finish)
 
 
 def parse_open_slots(words: Sequence[bytes]) -> NoteOpenSlots | None:

@@ -11,6 +11,8 @@ from ..dispatch.session import ClientKind, Session
 from ..errors import SYNTAX, CommandError
 from ..migration.coordinator import SlotMigration
 from ..migration.handover import ONLY_DURABLE
+from ..replication.state import Replication
+from ..replication.waiting import HEALTHY_MS
 from ..resp.encoder import OK, bulk, integer
 from ..values.numbers import parse_integer
 from .arguments import required_slot
@@ -208,6 +210,14 @@ def _keys(session: Session, args: list[bytes], slot_migration: SlotMigration) ->
     return OK
 
 
+def _replicate(
+    session: Session, args: list[bytes], slot_migration: SlotMigration, replication: Replication
+) -> bytes:
+    """Reply once the replicas have the keys: 1, or 0 if one of them is too slow."""
+    slot_migration.import_of(session)
+    return replication.waits.wait_until_known(session, HEALTHY_MS, lambda has: integer(int(has)))
+
+
 def _prepare(session: Session, args: list[bytes], slot_migration: SlotMigration) -> bytes:
     return integer(slot_migration.propose_epoch(session))
 
@@ -254,6 +264,7 @@ _STEPS: Final[dict[bytes, Callable[..., bytes]]] = {
     b"ESTABLISH": _establish,
     b"ACK": _ack,
     b"KEYS": _keys,
+    b"REPLICATE": _replicate,
     b"PREPARE": _prepare,
     b"FINISH": _finish,
     b"STATUS": _status,

@@ -21,6 +21,8 @@ from .primary import Stream
 NO_LOCAL_AOF: Final = CommandError(
     b"ERR WAITAOF cannot be used when numlocal is set but appendonly is disabled."
 )
+#: A replica that has been silent for longer is not healthy, so the node itself doesn't wait for it.
+HEALTHY_MS: Final = 5000
 
 
 @define(eq=False)
@@ -63,11 +65,18 @@ class AckWaits:
         waiting = _Waiting(session, session.written_offset, position, wanted_local, wanted_replicas)
         return self._begin(waiting, timeout_ms)
 
+    @property
+    def healthy_count(self) -> int:
+        """The number of replicas that get the stream, and have answered recently."""
+        now_ms = self._kernel.clock.now_ms
+        peers = self._replication.peers
+        return sum(peer.gets_stream and peer.silence_ms(now_ms) <= HEALTHY_MS for peer in peers)
+
     def wait_until_known(
-        self, session: Session, wanted: int, timeout_ms: int, finish: Callable[[bool], bytes]
+        self, session: Session, timeout_ms: int, finish: Callable[[bool], bytes]
     ) -> bytes:
-        """Reply with `finish`, once enough replicas have everything written until now."""
-        waiting = _Waiting(session, self._replication.offset, None, 0, wanted, finish)
+        """Reply with `finish`, once the healthy replicas have everything written until now."""
+        waiting = _Waiting(session, self._replication.offset, None, 0, self.healthy_count, finish)
         return self._begin(waiting, timeout_ms)
 
     def _begin(self, waiting: _Waiting, timeout_ms: int) -> bytes:

@@ -192,3 +192,19 @@ def test_replicas_of_both_sides_follow() -> None:
         digests = [node.text("DEBUG", "DIGEST") for node in nodes]
         assert digests[:2] == digests[2:]
         check_fill(source, 5000)
+
+
+def test_slots_are_not_handed_over_before_the_replica_of_the_target_has_their_keys() -> None:
+    with running(clustrio=4, replicas=1) as nodes:
+        source, target, _, replica = nodes
+        fill(source, 1000)
+        key_count = source.integer("DBSIZE") + target.integer("DBSIZE")
+        wait_for(lambda: replica.integer("DBSIZE") == target.integer("DBSIZE"))
+        replica.pause()
+        start(source, target, 0, 8191)
+        wait_for(lambda: target.serves(0) or target.info("clients")["blocked_clients"] == "1")
+        assert not target.serves(0)
+        replica.resume()
+        assert wait_for_end(source)["state"] == "success"
+        target.kill()
+        assert replica.integer("DBSIZE") == key_count
