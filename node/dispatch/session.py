@@ -60,6 +60,9 @@ class Wait:
         self.call: tuple[Command, list[bytes]] | None = None
         self.nanoseconds = 0
 
+    def on_input(self) -> None:
+        """More input has arrived, and is held."""
+
     def on_hangup(self) -> None:
         """The client's input has ended. Unless this ends the wait, its requests are dropped."""
 

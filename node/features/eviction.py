@@ -163,8 +163,8 @@ class Eviction:
 
     @property
     def is_exceeded(self) -> bool:
-        """Whether the limit is exceeded, or the system refuses memory."""
-        return self._excess_bytes() > 0 or self._is_short()
+        """Whether the limit is exceeded although it applies, or the system refuses memory."""
+        return self._needs_room or self._is_short()
 
     def _excess_bytes(self) -> int:
         """By how much the limit is exceeded."""

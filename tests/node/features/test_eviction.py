@@ -207,3 +207,10 @@ def test_pipelines_take_what_single_requests_take(policy: str, is_observed: bool
         assert 220_000 < measured < 250_200
         volatile = [key for key, _, end_ms in database.items() if end_ms is not None]
         assert len(volatile) == database.lifetime_count
+
+
+def test_a_script_is_not_refused_because_a_pause_has_held_eviction_up() -> None:
+    node = MemoryNode(maxmemory=1_000_000, maxmemory_policy="allkeys-lru")
+    node.send(("MULTI",), ("SET", "large", bytes(2_000_000)), ("CLIENT", "PAUSE", 10), ("EXEC",))
+    node.advance(20)
+    assert node.call("EVAL", "return redis.call('SET', 'k', 'v')", 0) == "OK"

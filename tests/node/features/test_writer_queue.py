@@ -106,3 +106,21 @@ def test_transactions_and_scripts_run_whole(requests: list[tuple[Word, ...]], la
 def test_a_small_cache_postpones_nobody() -> None:
     node = SlowNode(8 * MB)
     assert node.send(node.write(), node.write()) == ["OK", "OK"]
+
+
+def test_the_input_of_a_client_that_keeps_sending_does_not_pile_up() -> None:
+    node = SlowNode()
+    client = node.waiting()
+    replies = []
+    for count in range(2, 10):
+        replies += client.send(node.write())
+        assert len(replies) >= count - 2
+    assert set(replies) == {"OK"}
+
+
+def test_a_stranger_is_refused_at_once() -> None:
+    node = SlowNode()
+    node.call("CONFIG", "SET", "requirepass", "secret")
+    while node.send(node.write()):
+        pass
+    assert node.connect().call("SET", "k", "v").startswith("NOAUTH")
