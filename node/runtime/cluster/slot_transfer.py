@@ -186,25 +186,28 @@ class SlotSender:
         migration = self._machine.parts[SlotMigration]
         await link.send_chunks(lambda: [] if export.is_read else export.next_piece())
         migration.note(job, JobState.STREAMING)
-        await self._await_replicas(job, link)
+        # A durable shard needs no wait: the record with which it takes the slots follows the keys.
+        awaits_replicas = not job.target_shard_id and await self._await_replicas(job, link)
         before = math.inf
         for _ in range(_ROUNDS_MAX):
             if export.dirty_count <= _DIRTY_FEW or export.dirty_count > before * _SHRINKS_TO:
                 return
             before = export.dirty_count
             await self._send_round(export, link, export.key_count + export.dirty_count)
-            await self._await_replicas(job, link)
+            awaits_replicas = awaits_replicas and await self._await_replicas(job, link)
 
-    async def _await_replicas(self, job: SlotJob, link: SlotLink) -> None:
-        """Otherwise, a failover of the target could lose keys of any age, not only the last writes.
+    async def _await_replicas(self, job: SlotJob, link: SlotLink) -> bool:
+        """Wait until the target's replicas have the keys; False if one is too slow.
 
-        A durable shard needs no wait, because it takes slots with a record that follows the keys.
+        Otherwise, a failover of the target could lose keys of any age, not only the last writes.
         """
-        if not job.target_shard_id and not await link.ask(*SYNCSLOTS, b"REPLICATE"):
-            self._machine.log.warning(
-                f"Slot migration {job.name}: goes on without a replica of the target that is "
-                "too slow. A failover to that replica may lose the keys."
-            )
+        if await link.ask(*SYNCSLOTS, b"REPLICATE"):
+            return True
+        self._machine.log.warning(
+            f"Slot migration {job.name}: goes on without a replica of the target that is too "
+            "slow. A failover to that replica may lose the keys."
+        )
+        return False
 
     async def _send_round(self, export: Export, link: SlotLink, ends_at_key: int) -> None:
         """Send the keys that have changed until now, but not those that change meanwhile."""
