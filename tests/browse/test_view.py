@@ -101,7 +101,7 @@ def test_large_values_are_read_in_pieces(view: DataView, client: Caller) -> None
 
 
 def test_a_huge_name_or_element_hides_only_itself(client: Caller) -> None:
-    huge = "x" * 4_200_000
+    huge = "x" * 4_000_001
     client.call("SELECT", 5)
     try:
         client.call("MSET", huge, 1, *(f"key:{n}" for n in range(400)))

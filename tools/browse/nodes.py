@@ -71,11 +71,11 @@ class _BoundedWire(Wire):
         super().send(*commands)
 
     def receive(self) -> bytes:
-        if self.left_bytes < 0:
-            raise TooLargeError(self.head)
         data = super().receive()
         self.head += data[: _HEAD_BYTES - len(self.head)]
         self.left_bytes -= len(data)
+        if self.left_bytes < 0:
+            raise TooLargeError(self.head)
         return data
 
 
