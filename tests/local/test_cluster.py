@@ -119,6 +119,33 @@ def test_a_reset_brings_back_nodes_roles_and_slots(cluster: LocalCluster) -> Non
     assert [cluster.primary_of_slot(slot).index for slot in (0, 6000, 16_383)] == [0, 1, 2]
 
 
+def test_a_reset_undoes_a_failover_that_happens_meanwhile(monkeypatch: pytest.MonkeyPatch) -> None:
+    def start_badly(*, is_fresh: bool) -> None:
+        monkeypatch.undo()
+        cluster.wait_for_start(is_fresh=is_fresh)
+        cluster.failover(2)
+        cluster.wait_for_ok()
+
+    with new_cluster(primaries=1) as cluster:
+        cluster.kill(2)
+        monkeypatch.setattr(cluster, "wait_for_start", start_badly)
+        cluster.reset()
+        assert [node.role for node in cluster] == ["primary", "replica"]
+
+
+def test_a_new_node_that_misses_its_introduction_gets_another(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    with new_cluster(primaries=1, replicas=0) as cluster:
+        call, lost = cluster.node(1).call, [("CLUSTER", "MEET")]
+        monkeypatch.setattr(
+            cluster.node(1),
+            "call",
+            lambda *words: lost.pop() if words[:2] in lost else call(*words),
+        )
+        assert len(cluster.add_node().lines()) == 2
+
+
 # ---- failover ------------------------------------------------------------------------------------
 
 

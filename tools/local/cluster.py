@@ -32,7 +32,7 @@ from .engine import Command, Engine, Launch, command_words, commands_of
 from .errors import LocalClusterError, NodeStartError, PortInUseError
 from .folders import ClusterFolder, delete_data
 from .kept import continued, record_shape, refuse_running, shape_of, shape_to_continue
-from .machine import slowness
+from .machine import excuse, slowness
 from .migration import count_keys, live_id, move_keys, move_whole
 from .node import Node
 from .off_loop import run_off_loop
@@ -77,6 +77,7 @@ PROCESSES: Final = "processes"
 CLIENTS_SIDE: Final = "clients"
 #: After this time without progress, the node timeout is increased.
 _PATIENCE_S: Final = 5.0
+_STARTS_MAX: Final = 3
 _NOT_RUNNING: Final = "the cluster is not running: use `with`, or call start()"
 
 Side = Node | int | str | Iterable[Node | int | str]
@@ -505,9 +506,7 @@ class LocalCluster:
         self.nodes.append(node)
         self._launch([node], is_fresh=False)
         if not self.runs_itself:
-            bus_port = plan.ports.announced_bus_port
-            self._first_up().call("CLUSTER", "MEET", HOST, node.port, bus_port)
-            self.wait_for(lambda: self._knows_all(node), f"all know {node}")
+            self.wait_for(lambda: self._introduce(node), f"all know {node}")
         self._count_added(1)
         return node
 
@@ -542,8 +541,12 @@ class LocalCluster:
                 return self._ports.add(self._port + len(self._plans))
         return self._ports.add()
 
-    def _knows_all(self, node: Node) -> bool:
-        """Whether a node and all other reachable nodes know each other."""
+    def _introduce(self, node: Node) -> bool:
+        """Introduce a new node; returns whether it and all reachable nodes know each other."""
+        first = self._first_up()
+        # A handshake is given up after the node timeout, and a node may take longer to start.
+        if all(str(line.address) != node.address for line in first.lines().values()):
+            first.call("CLUSTER", "MEET", HOST, node.port, node.plan.ports.announced_bus_port)
         others = [other for other in self.nodes if other.is_up]
         ids = {other.node_id for other in others}
         return ids <= node.lines().keys() and all(node.node_id in o.lines() for o in others)
@@ -866,6 +869,16 @@ class LocalCluster:
                 node.call("FLUSHALL")
             self.began_s = time.monotonic()
             return
+        for _ in range(_STARTS_MAX):
+            self._start_afresh()
+            # On a busy machine, a primary may stall for so long that it is replaced at once.
+            if self.runs_itself or all(n.role == "primary" for n in self.nodes[: self.primaries]):
+                return
+        raise LocalClusterError(
+            f"a primary is replaced at each start:\n{self.snapshot()}{excuse()}"
+        )
+
+    def _start_afresh(self) -> None:
         for node in self.nodes:
             if node.is_running:
                 self.kill(node)
