@@ -19,6 +19,7 @@ from .node import Node
 from .shape import NodePlan
 
 POLL_S: Final = 0.01
+_REST_MAX_S: Final = 0.25
 #: Far longer than anything takes: only failures cost time.
 PATIENCE_S: Final = 120.0
 
@@ -187,8 +188,13 @@ def wait_until(
             raise WaitTimeoutError(
                 f"not within {passed_s:.1f} s: {what}: {missing}\n{take_snapshot(nodes)}{excuse()}"
             )
-        # Sleep half of the time, so that the nodes get the CPU.
-        time.sleep(max(POLL_S, time.monotonic() - looked_s))
+        rest_after_poll(started_s, looked_s)
+
+
+def rest_after_poll(started_s: float, looked_s: float, at_least_s: float = POLL_S) -> None:
+    """Leave most of the CPU to those who are waited for; a wait gets longer by a twentieth."""
+    now_s = time.monotonic()
+    time.sleep(max(at_least_s, now_s - looked_s, min((now_s - started_s) / 20, _REST_MAX_S)))
 
 
 def is_as_planned(nodes: Sequence[Node], plans: Sequence[NodePlan]) -> bool:
