@@ -97,7 +97,7 @@ test-kubernetes: install ## try the chart on a real Kubernetes, as root (KUBERNE
 soak: install ## run seeds, fuzzing, chaos and crash tests (SOAK_MINUTES=30)
 	$(BIN)/python -m clustrio.tests.soak --minutes $(SOAK_MINUTES) $(SOAK_ARGUMENTS)
 
-check: install ## lint, formatting, types, the laws of the repository, generated files
+check: $(STAMP) ## lint, formatting, types, the laws of the repository, generated files
 	$(BIN)/ruff check .
 	$(BIN)/ruff format --check .
 	MYPYPATH=$(dir $(SOURCE_LINK)) $(BIN)/mypy --strict --package clustrio

@@ -58,7 +58,7 @@ def _build(folder: Path) -> Path:
     """Compile the core; returns the module."""
     places = ["--build-lib", str(folder), "--build-temp", str(folder)]
     subprocess.run(
-        [sys.executable, "setup.py", "--quiet", "build_ext", "--force", *places],
+        [sys.executable, "setup.py", "--quiet", "build_ext", *places],
         cwd=ROOT,
         env={**os.environ, "CFLAGS": _FLAGS, "LDFLAGS": _FLAGS, "CLUSTRIO_OPTIMIZATION": "-O0 -g1"},
         check=True,

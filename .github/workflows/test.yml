@@ -20,7 +20,7 @@ jobs:
     container: node:22-bookworm
     steps:
       - uses: actions/checkout@v4
-      - run: apt-get update && apt-get install --yes --no-install-recommends chromium python3-venv
+      - run: apt-get update && apt-get install --yes --no-install-recommends chromium-headless-shell python3-venv
       - run: make docs
       - run: .venv/bin/python -m clustrio.tools.dev.docs check
       - uses: actions/upload-artifact@v4

@@ -21,7 +21,7 @@ from ...browse.keys import search
 from ...browse.view import PATIENCE_S, DataView
 from ...common.wire import Caller
 from ...local.cluster import LocalCluster
-from ..browser import Browser
+from ..browser import CHROMIUM, Browser
 from .limit.waits import waits_during
 from .measure import require_program
 
@@ -120,7 +120,7 @@ def main() -> int:
     parser.add_argument("--quick", action="store_true", help="500,000 keys instead of 5 million")
     parser.add_argument("--json", action="store_true")
     options = parser.parse_args()
-    require_program("chromium", "chromium")
+    require_program(CHROMIUM or "chromium", "chromium")
     figures = measure(500_000 if options.quick else 5_000_000)
     if options.json:
         print(json.dumps(figures))
