@@ -16,6 +16,9 @@ class _HungUp(ClientFeature):
 class ChoreWait(Wait):
     """A request that is back at the head of its client's backlog, until `end`."""
 
+    #: The input of a client that keeps sending would pile up, and displace the keys.
+    input_max_bytes = 64 * 1024
+
     def __init__(
         self,
         clients: Clients,
@@ -27,9 +30,10 @@ class ChoreWait(Wait):
 
     @staticmethod
     def is_possible(session: Session) -> bool:
-        """Scripts, transactions and the links of replication cannot wait."""
+        """Scripts, transactions and the links of replication cannot wait; strangers need not."""
         return (
             session.may_block
+            and session.authenticated
             and session.kind not in (ClientKind.MASTER, ClientKind.REPLICA)
             and _HungUp not in session.features
         )

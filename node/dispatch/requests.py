@@ -60,8 +60,6 @@ class RequestRunner:
         stream = session.stream
         if stream.held or session.backlog or session.wait is not None:
             stream.hold(data)
-            if session.wait is not None:
-                session.wait.on_input()
             return self.proceed(session)
         if stream.exact is not None or session.outbox:
             requests = stream.read(data)

@@ -5,6 +5,7 @@ that a client receives (pub/sub messages, invalidations, the late reply of a blo
 added to `outbox` by `push`, and the runtime sends it.
 """
 
+import sys
 from collections.abc import Callable
 from enum import Enum
 from typing import Any, ClassVar, Final, TypeVar, cast
@@ -44,6 +45,9 @@ class Wait:
 
     __slots__ = ("call", "deadline_ms", "nanoseconds", "on_timeout", "reason", "release")
 
+    #: With more unread input, the connection is not read from, so its end goes unnoticed, too.
+    input_max_bytes: ClassVar[int] = sys.maxsize
+
     def __init__(
         self,
         reason: str,
@@ -59,9 +63,6 @@ class Wait:
         #: run yet.
         self.call: tuple[Command, list[bytes]] | None = None
         self.nanoseconds = 0
-
-    def on_input(self) -> None:
-        """More input has arrived, and is held."""
 
     def on_hangup(self) -> None:
         """The client's input has ended. Unless this ends the wait, its requests are dropped."""

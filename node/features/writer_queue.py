@@ -15,19 +15,6 @@ from ..dispatch.session import Session
 
 #: Making room is slow if it takes longer than this.
 _SLOW_NS: Final = STEP_NS // 4
-#: A client that keeps sending doesn't wait, or its input would pile up and displace the keys.
-_INPUT_MAX_BYTES: Final = 64 * 1024
-
-
-class _TurnWait(ChoreWait):
-    @staticmethod
-    def is_possible(session: Session) -> bool:
-        has_little = session.stream.pending_bytes <= _INPUT_MAX_BYTES
-        return has_little and session.authenticated and ChoreWait.is_possible(session)
-
-    def on_input(self) -> None:
-        if not self.is_possible(self.session):
-            self.end()
 
 
 class WriterQueue:
@@ -54,9 +41,9 @@ class WriterQueue:
         if session.id == self._next_id:
             self._next_id = None
             return False
-        if not (self.is_slow and _TurnWait.is_possible(session)):
+        if not (self.is_slow and ChoreWait.is_possible(session)):
             return False
-        wait = _TurnWait(self._clients, session, self._waits.pop)
+        wait = ChoreWait(self._clients, session, self._waits.pop)
         self._waits[wait] = None
         wait.begin(args)
         self._chore.wake()

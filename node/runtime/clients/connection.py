@@ -68,7 +68,7 @@ class Connection:
         self.closed = False
         #: Whether the client has closed its sending side.
         self.ended = False
-        #: Whether it is not read from, because too many of its replies are held.
+        #: Whether it is not read from, because too many of its replies or requests wait.
         self.is_resting = False
         self.session = machine.connect(
             address_of(client, remote=True), address_of(client, remote=False)

@@ -416,9 +416,10 @@ class DataPlane(DataPlaneBase):
                 if session.close_now:
                     self.close(connection)
                     continue
-                if connection.is_resting:
+                if connection.is_resting and session.held_reply_bytes > HELD_REPLY_MAX_BYTES:
                     continue  # Like its requests, what it gets else comes after its replies.
                 reply = connection.service.proceed(session)
+                self._pace(session)
                 if reply:
                     self._replies.append((session, reply))
                 elif not connection.rest and (session.close_after_reply or connection.ended):
@@ -430,6 +431,8 @@ class DataPlane(DataPlaneBase):
 
     def _collect(self, session: Session, reply: bytes) -> None:
         """Keep a reply until the end of the pass."""
+        if session.wait is not None:
+            self._pace(session)
         if reply:
             self._replies.append((session, reply))
         elif session.close_after_reply and session.transport is not None:
@@ -519,11 +522,17 @@ class DataPlane(DataPlaneBase):
         else:
             self._client_eviction.note(len(data))
 
+    def _pace(self, session: Session) -> None:
+        """Stop reading from a client that is too far ahead, or go on with it."""
+        connection = session.transport
+        if connection is not None and connection.is_resting != _must_rest(session):
+            self._watch(connection, writable=bool(connection.rest))
+
     def _watch(self, connection: Connection, *, writable: bool) -> None:
         """Wait for input, unless it has ended or must wait, and for room if `writable`."""
         if connection.is_resting:
             connection.session.wake()
-        connection.is_resting = connection.session.held_reply_bytes > HELD_REPLY_MAX_BYTES
+        connection.is_resting = _must_rest(connection.session)
         is_over = connection.ended or connection.session.close_after_reply
         readable = not (is_over or connection.is_resting)
         self.poller.change(connection.descriptor, writable=writable, readable=readable)
@@ -644,6 +653,12 @@ class DataPlane(DataPlaneBase):
     def held_count(self) -> int:
         """How many replies are held."""
         return 0 if self._loop.held is None else self._loop.held.count
+
+
+def _must_rest(session: Session) -> bool:
+    if session.wait is not None and session.stream.pending_bytes > session.wait.input_max_bytes:
+        return True
+    return session.held_reply_bytes > HELD_REPLY_MAX_BYTES
 
 
 def _resumes_on_hangup(session: Session) -> bool:

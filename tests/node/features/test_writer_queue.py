@@ -1,8 +1,14 @@
 """Writers take turns in a full cache while making room is slow."""
 
+from contextlib import closing, suppress
+
 import pytest
 
+from clustrio.node.runtime.clients.dataplane import DataPlane
+
+from ...support.raw import encode_command
 from ..harness import MemoryClient, MemoryNode, Plain, Word, decode_replies, info
+from ..runtime.test_dataplane import Client, run_pass
 
 MB = 1 << 20
 
@@ -110,12 +116,24 @@ def test_a_small_cache_postpones_nobody() -> None:
 
 def test_the_input_of_a_client_that_keeps_sending_does_not_pile_up() -> None:
     node = SlowNode()
-    client = node.waiting()
-    replies = []
-    for count in range(2, 10):
-        replies += client.send(node.write())
-        assert len(replies) >= count - 2
-    assert set(replies) == {"OK"}
+    plane = DataPlane(node.machine)
+    client = Client(plane)
+    rest = memoryview(b"".join(encode_command(node.write()) for _ in range(20)))
+    heard, waited = b"", 0
+    with closing(client.socket):
+        for _ in range(40):
+            for _ in range(50):
+                with suppress(BlockingIOError):
+                    rest = rest[client.socket.send(rest) :]
+                run_pass(plane)
+            assert client.session.stream.pending_bytes < 2 * MB
+            waited += client.session.wait is not None
+            node.machine.chores["writers"].step(bool)
+            plane.flush_awake()
+            heard += client.heard()
+    plane.close_all()
+    assert heard == b"+OK\r\n" * 20
+    assert waited > 10
 
 
 def test_a_stranger_is_refused_at_once() -> None:
