@@ -61,6 +61,15 @@ def shell(tmp_path: Path) -> Iterator[Shell]:
     shell.run("down", "--all")
 
 
+def test_a_server_outlives_the_reader_of_its_announcement(shell: Shell) -> None:
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "wb") as pipe:
+        words = [*CLUSTRIO, "up", "--single", "--detach"]
+        subprocess.run(words, env=shell.environment, stdout=pipe, timeout=120, check=True)
+    assert shell.run("status").returncode == 0
+
+
 def test_a_single_server_is_shown_followed_and_keeps_its_data(shell: Shell) -> None:
     with closing(socket.create_server(("127.0.0.1", 0))) as free:
         port = free.getsockname()[1]

@@ -7,6 +7,7 @@ until then errors and progress reach the terminal, and afterwards nothing holds 
 import os
 import sys
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Final, NoReturn
 
 _OUTPUTS: Final = {1: "stdout", 2: "stderr"}
@@ -64,6 +65,7 @@ def _redirect(target: int) -> None:
     """Redirect standard output and error."""
     for name in _OUTPUTS.values():
         stream = getattr(sys, name)
-        stream.flush()
+        with suppress(BrokenPipeError):  # The reader has seen enough.
+            stream.flush()
         os.dup2(target, stream.fileno(), inheritable=False)
     os.close(target)
