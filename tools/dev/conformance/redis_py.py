@@ -10,7 +10,6 @@ import argparse
 import os
 import subprocess
 import sys
-import tarfile
 import tempfile
 from collections.abc import Sequence
 from importlib import metadata
@@ -19,6 +18,7 @@ from typing import Final
 
 import pytest
 
+from ...common.archives import unpack
 from .left_out import LeftOut, read_left_out
 from .serving import PATIENCE_S, PRIMARIES, serving
 
@@ -72,8 +72,7 @@ def _download_source(folder: str) -> Path:
     pip = (sys.executable, "-m", "pip", "download", "--quiet", "--no-deps", "--no-binary=redis")
     subprocess.run([*pip, f"--dest={folder}", f"redis=={metadata.version('redis')}"], check=True)
     (archive,) = Path(folder).glob("redis-*.tar.gz")
-    with tarfile.open(archive) as packed:
-        packed.extractall(folder, filter="data")
+    unpack(archive, Path(folder))
     return archive.with_name(archive.name.removesuffix(".tar.gz"))
 
 

@@ -10,13 +10,13 @@ import shutil
 import subprocess
 import sys
 import sysconfig
-import tarfile
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
 from typing import Final
 
+from ...common.archives import unpack
 from .. import ROOT
 
 #: How wheels call a platform, and how Zig does. The oldest versions that Python 3.11 runs on.
@@ -49,7 +49,7 @@ def build_source(folder: Path, work: Path) -> Path:
     """The source distribution of the last commit."""
     tree, packed = work / "tree", work / "tree.tar"
     run(["git", "archive", "--output", packed, "HEAD"], ROOT)
-    _unpack(packed, tree)
+    unpack(packed, tree)
     build = "import sys; from setuptools import build_meta; build_meta.build_sdist(sys.argv[1])"
     run([sys.executable, "-c", build, folder], tree)
     (path,) = folder.glob("*.tar.gz")
@@ -58,7 +58,7 @@ def build_source(folder: Path, work: Path) -> Path:
 
 def build_wheels(source: Path, folder: Path, work: Path) -> None:
     """A wheel for each platform, from the source distribution."""
-    _unpack(source, work)
+    unpack(source, work)
     (tree,) = work.glob("clustrio-*")
     headers = _headers(work / "headers")
     first, *others = PLATFORMS
@@ -103,8 +103,3 @@ def _headers(folder: Path) -> Path:
     own = wrapper.parents[1] / str(sysconfig.get_config_var("MULTIARCH")) / wrapper.parent.name
     shutil.copyfile(next(filter(Path.exists, (own / wrapper.name, wrapper))), folder / wrapper.name)
     return folder
-
-
-def _unpack(archive: Path, folder: Path) -> None:
-    with tarfile.open(archive) as packed:
-        packed.extractall(folder, filter="data")

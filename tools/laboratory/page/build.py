@@ -10,7 +10,6 @@ import os
 import shutil
 import subprocess
 import sys
-import tarfile
 import tempfile
 import zipfile
 from collections.abc import Iterator
@@ -18,6 +17,7 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, Final
 
+from ...common.archives import unpack
 from ...local.errors import LocalClusterError
 from .session import Replay
 
@@ -157,8 +157,7 @@ def fetch_package(name: str, folder: Path) -> Path:
     )
     if packed.returncode:
         raise LocalClusterError(f"npm could not fetch {name}: {packed.stderr.strip()}")
-    with tarfile.open(folder / packed.stdout.split()[-1]) as archive:
-        archive.extractall(folder, filter="data")
+    unpack(folder / packed.stdout.split()[-1], folder)
     return folder / "package"
 
 

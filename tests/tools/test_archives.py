@@ -1,0 +1,29 @@
+"""A tar file writes only into its folder."""
+
+import io
+import tarfile
+from pathlib import Path
+
+import pytest
+
+from clustrio.tools.common.archives import unpack
+
+
+@pytest.mark.parametrize("outside", ["../outside", "{}/outside"])
+def test_files_are_unpacked_but_neither_links_nor_what_lies_outside(
+    tmp_path: Path, outside: str
+) -> None:
+    link = tarfile.TarInfo("link")
+    link.type, link.linkname = tarfile.SYMTYPE, ".."
+    with tarfile.open(tmp_path / "a.tar", "w") as archive:
+        archive.addfile(link)
+        for name in ("link/file", outside.format(tmp_path)):
+            member = tarfile.TarInfo(name)
+            member.size, member.mode, member.mtime = 4, 0o4777, 1000
+            archive.addfile(member, io.BytesIO(b"text"))
+    with pytest.raises(tarfile.TarError, match="outside its folder"):
+        unpack(tmp_path / "a.tar", tmp_path / "folder")
+    file = tmp_path / "folder/link/file"
+    assert file.read_bytes() == b"text"
+    assert (file.stat().st_mode & 0o7777, file.stat().st_mtime) == (0o755, 1000)
+    assert {path.name for path in tmp_path.iterdir()} == {"a.tar", "folder"}

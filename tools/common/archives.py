@@ -1,0 +1,20 @@
+"""Unpacks tar files, without the extraction filters that Debian 12's Python lacks."""
+
+import os
+import tarfile
+from pathlib import Path
+
+
+def unpack(archive: Path, folder: Path) -> None:
+    """Write its regular files; raises TarError if one lies outside the folder."""
+    root = folder.resolve()
+    with tarfile.open(archive) as packed:
+        for member in packed:
+            path = (root / member.name).resolve()
+            if not path.is_relative_to(root):
+                raise tarfile.TarError(f"{archive}: {member.name} lies outside its folder")
+            if member.isfile() and (content := packed.extractfile(member)):
+                path.parent.mkdir(parents=True, exist_ok=True)
+                path.write_bytes(content.read())
+                path.chmod(member.mode & 0o755 | 0o600)
+                os.utime(path, (member.mtime, member.mtime))
