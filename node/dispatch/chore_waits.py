@@ -1,6 +1,7 @@
 """Lets a request wait for a chore, while other clients are served.
 
-The client has not asked to wait, so it may hang up, and still expect its writes to run.
+The client has not asked to wait, so it may hang up, and still expect its writes to run,
+unless it is so far ahead that the rest has not been read.
 """
 
 from collections.abc import Callable
@@ -11,6 +12,11 @@ from .session import ClientFeature, ClientKind, Session, Wait
 
 class _HungUp(ClientFeature):
     """All requests of this client run at once, because the first reply may end the connection."""
+
+
+def note_hangup(session: Session) -> None:
+    """The client's input has ended, so none of its requests may wait for a chore."""
+    session.start(_HungUp())
 
 
 class ChoreWait(Wait):
@@ -49,5 +55,5 @@ class ChoreWait(Wait):
             self._clients.unpark(self.session, b"")
 
     def on_hangup(self) -> None:
-        self.session.start(_HungUp())
+        note_hangup(self.session)
         self.end()

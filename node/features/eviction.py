@@ -7,6 +7,7 @@ A command waits only for a few evictions. If more are needed, because the limit 
 value was huge, a chore does the rest. Until it has finished, commands only make room for what they
 add. Once a cache is full, the chore also keeps a little memory free, so that few commands wait.
 While making room is slow, writers take turns (`writer_queue.py`), and reads leave it to them.
+If the data grows nevertheless, the writers wait until the chore has caught up.
 """
 
 from collections.abc import Callable
@@ -58,12 +59,14 @@ class Eviction:
         gate.on_shortage = self._before_command
         #: By how much the limit may be exceeded, because the chore is still evicting that.
         self._overdraft_bytes = 0
+        #: The most memory that the overdraft may cover: a little more than the least since it began.
+        self._ceiling_bytes = 0
         #: `evicted_count` when the limit was set. Until it changes, the cache has not been full.
         self._evicted_before = 0
         self._chore = kernel.chores.add(
             "eviction", self._step, self._backlog, high_backlog=4 * _RESERVE_MAX_BYTES
         )
-        self._writers = WriterQueue(clients, kernel.chores)
+        self._writers = WriterQueue(clients, kernel.chores, lambda: self._is_outrun)
 
     def set_limit(self, limit_bytes: int) -> None:
         """Apply a new value of `maxmemory`; 0 means no limit."""
@@ -132,7 +135,7 @@ class Eviction:
             self._needs_room
             # No chore runs during a busy script, and the client must learn of that.
             and self._gate.check_busy is None
-            and _takes_memory(session, command)
+            and (_takes_memory(session, command) or _is_writing_script(command))
             and self._writers.postpone(session, args)
         )
 
@@ -163,8 +166,8 @@ class Eviction:
 
     @property
     def is_exceeded(self) -> bool:
-        """Whether the limit is exceeded although it applies, or the system refuses memory."""
-        return self._needs_room or self._is_short()
+        """Whether the limit is exceeded beyond remedy, or the system refuses memory."""
+        return (self._needs_room and not self._is_outrun) or self._is_short()
 
     def _excess_bytes(self) -> int:
         """By how much the limit is exceeded."""
@@ -181,6 +184,25 @@ class Eviction:
     def _set_overdraft(self, size_bytes: int) -> None:
         self._kernel.keyspace.budget.limit_bytes += size_bytes - self._overdraft_bytes
         self._overdraft_bytes = size_bytes
+
+    def _overdraw(self) -> None:
+        """Leave the excess to the chore, but not more and more of it."""
+        budget = self._kernel.keyspace.budget
+        limit_bytes = budget.limit_bytes - self._overdraft_bytes
+        ceiling_bytes = budget.used_bytes + self._reserve_bytes
+        if not (self._overdraft_bytes and limit_bytes < self._ceiling_bytes < ceiling_bytes):
+            self._ceiling_bytes = ceiling_bytes
+        self._set_overdraft(max(0, min(budget.used_bytes, self._ceiling_bytes) - limit_bytes))
+
+    @property
+    def _is_outrun(self) -> bool:
+        """Whether the data has grown while the chore was evicting."""
+        has_grown = self._kernel.keyspace.budget.used_bytes > self._ceiling_bytes
+        return bool(self._overdraft_bytes) and has_grown and self._needs_room
+
+    @property
+    def _reserve_bytes(self) -> int:
+        return min(int(self.limit_bytes * _RESERVE_SHARE), _RESERVE_MAX_BYTES)
 
     @property
     def _is_suspended(self) -> bool:
@@ -209,7 +231,7 @@ class Eviction:
             self._set_overdraft(0)
             return False
         if budget.used_bytes > budget.limit_bytes:
-            self._set_overdraft(self._overdraft_bytes + budget.used_bytes - budget.limit_bytes)
+            self._overdraw()
             self._chore.wake()
         return not self._is_short()
 
@@ -219,7 +241,7 @@ class Eviction:
         target_bytes = budget.limit_bytes - self._overdraft_bytes
         has_been_full = budget.evicted_count != self._evicted_before
         if has_been_full and self.limit_bytes >= _LARGE_LIMIT_BYTES:
-            target_bytes -= min(int(self.limit_bytes * _RESERVE_SHARE), _RESERVE_MAX_BYTES)
+            target_bytes -= self._reserve_bytes
         return target_bytes
 
     def _backlog(self) -> int:
@@ -231,12 +253,13 @@ class Eviction:
 
     def _step(self, is_time_up: Callable[[], bool]) -> bool:
         self._kernel.defrag.catch_up()
-        if not (self._backlog() and self._evict(self._target_bytes(), is_time_up)):
+        has_victim = bool(self._backlog()) and self._evict(self._target_bytes(), is_time_up)
+        if has_victim:
+            self._overdraw()
+        else:
             self._set_overdraft(0)
-            return False
-        budget = self._kernel.keyspace.budget
-        self._set_overdraft(max(0, self._overdraft_bytes + budget.used_bytes - budget.limit_bytes))
-        return bool(self._backlog())
+        self._writers.wake()
+        return has_victim and bool(self._backlog())
 
     def _evict(self, target_bytes: int, is_time_up: Callable[[], bool]) -> bool:
         """Evict keys until the target is met or the time is up; False if there are none left."""
@@ -291,6 +314,10 @@ def _takes_memory(session: Session, command: Command) -> bool:
         return Flag.DENYOOM in flags_of(session, command)
     # Queued requests use memory, whatever they do.
     return True
+
+
+def _is_writing_script(command: Command) -> bool:
+    return Trait.RUNS_COMMANDS in command.traits and Flag.MAY_REPLICATE in command.flags
 
 
 def _is_quick_read(session: Session, command: Command) -> bool:

@@ -2,7 +2,7 @@
 
 A value that replaces hundreds of small keys takes a millisecond or two. If all connections did that
 in one pass, with their whole pipelines, a reader would wait for the sum. The work stays the same,
-but only one such write runs in each pass.
+but only one such write runs in each pass, and none while the writers are ahead of eviction.
 """
 
 from collections.abc import Callable
@@ -20,8 +20,9 @@ _SLOW_NS: Final = STEP_NS // 4
 class WriterQueue:
     """The writers that wait for their turn; the chore "writers" resumes them."""
 
-    def __init__(self, clients: Clients, chores: Chores) -> None:
+    def __init__(self, clients: Clients, chores: Chores, are_ahead: Callable[[], bool]) -> None:
         self._clients = clients
+        self._are_ahead = are_ahead
         #: Whether it was slow when a command last made room.
         self.is_slow = False
         #: In the order of their arrival.
@@ -41,19 +42,28 @@ class WriterQueue:
         if session.id == self._next_id:
             self._next_id = None
             return False
-        if not (self.is_slow and ChoreWait.is_possible(session)):
+        if not ((self.is_slow or self._are_ahead()) and ChoreWait.is_possible(session)):
             return False
         wait = ChoreWait(self._clients, session, self._waits.pop)
         self._waits[wait] = None
         wait.begin(args)
-        self._chore.wake()
+        self.wake()
         return True
 
+    def wake(self) -> None:
+        """Give the next writer its turn soon, if it may have one."""
+        if self._has_next:
+            self._chore.wake()
+
+    @property
+    def _has_next(self) -> bool:
+        return bool(self._waits) and not self._are_ahead()
+
     def _step(self, is_time_up: Callable[[], bool]) -> bool:
-        while self._waits:
+        while self._has_next:
             wait = next(iter(self._waits))
             wait.end()
             if self.is_slow:
                 self._next_id = wait.session.id
                 break
-        return bool(self._waits)
+        return self._has_next

@@ -33,6 +33,7 @@ from ...core import (
 )
 from ...core.loop.held_replies import ReplyGuard
 from ...core.loop.loop import Left, Unfinished, Unsent
+from ...dispatch.chore_waits import note_hangup
 from ...dispatch.records import Records
 from ...dispatch.session import Session
 from ...features.client_eviction import ClientEviction
@@ -573,6 +574,7 @@ class DataPlane(DataPlaneBase):
             self.close(connection)  # It takes no more, either.
         elif connection.rest or connection.session.has_more:
             connection.ended = True
+            note_hangup(connection.session)
             self._watch(connection, writable=True)
         else:
             self._close_when_sent(connection)

@@ -1,9 +1,12 @@
 """Writers take turns in a full cache while making room is slow."""
 
-from contextlib import closing, suppress
+import socket
+from collections.abc import Iterator
+from contextlib import closing, contextmanager, suppress
 
 import pytest
 
+from clustrio.node.dispatch.chore_waits import note_hangup
 from clustrio.node.runtime.clients.dataplane import DataPlane
 
 from ...support.raw import encode_command
@@ -21,7 +24,7 @@ class SlowNode(MemoryNode):
     def __init__(self, limit_bytes: int = 32 * MB) -> None:
         super().__init__(maxmemory=limit_bytes, maxmemory_policy="allkeys-lru")
         self.observe(False)
-        self._count = 0
+        self.count = 0
         while info(self, "stats")["evicted_keys"] == "0":
             assert self.call(*self.write()) == "OK"
         # INFO has made room, and this takes it again.
@@ -32,8 +35,8 @@ class SlowNode(MemoryNode):
         return self._timer_ns
 
     def write(self) -> tuple[Word, ...]:
-        self._count += 1
-        return "SET", self._count, bytes(MB)
+        self.count += 1
+        return "SET", self.count, bytes(MB)
 
     def waiting(self, requests: int = 1) -> MemoryClient:
         client = self.connect()
@@ -114,13 +117,22 @@ def test_a_small_cache_postpones_nobody() -> None:
     assert node.send(node.write(), node.write()) == ["OK", "OK"]
 
 
-def test_the_input_of_a_client_that_keeps_sending_does_not_pile_up() -> None:
-    node = SlowNode()
+@contextmanager
+def connected(node: SlowNode) -> Iterator[tuple[DataPlane, Client]]:
     plane = DataPlane(node.machine)
     client = Client(plane)
-    rest = memoryview(b"".join(encode_command(node.write()) for _ in range(20)))
-    heard, waited = b"", 0
     with closing(client.socket):
+        try:
+            yield plane, client
+        finally:
+            plane.close_all()
+
+
+def test_the_input_of_a_client_that_keeps_sending_does_not_pile_up() -> None:
+    node = SlowNode()
+    rest = memoryview(b"".join(encode_command([b"SET", b"k%d" % n, bytes(MB)]) for n in range(20)))
+    heard, waited = b"", 0
+    with connected(node) as (plane, client):
         for _ in range(40):
             for _ in range(50):
                 with suppress(BlockingIOError):
@@ -131,14 +143,70 @@ def test_the_input_of_a_client_that_keeps_sending_does_not_pile_up() -> None:
             node.machine.chores["writers"].step(bool)
             plane.flush_awake()
             heard += client.heard()
-    plane.close_all()
     assert heard == b"+OK\r\n" * 20
     assert waited > 10
+
+
+def test_a_client_that_has_hung_up_before_its_writes_gets_them_too() -> None:
+    node = SlowNode()
+    key = str(node.count).encode()
+    heard = b""
+    with connected(node) as (plane, client):
+        client.send(b"GET %b\r\n" % key * 4)
+        client.send(b"".join(b"SETRANGE k%d 999999 x\r\n" % n for n in range(3)))
+        client.socket.shutdown(socket.SHUT_WR)
+        for _ in range(200):
+            run_pass(plane)
+            heard += client.heard()
+    assert heard[4 * MB :].endswith(b":1000000\r\n" * 3)
+
+
+def full_of_small_keys(size_bytes: int = 30 * MB) -> SlowNode:
+    """Each large value takes several steps to make room for."""
+    node = SlowNode()
+    node.send(("FLUSHALL",), ("CONFIG", "SET", "maxmemory", 0))
+    node.send(*(("SET", f"small:{n}", bytes(2000)) for n in range(size_bytes // 2048)))
+    assert node.call("CONFIG", "SET", "maxmemory", 32 * MB) == "OK"
+    return node
+
+
+@pytest.mark.slow
+def test_writers_cannot_outrun_eviction() -> None:
+    node = full_of_small_keys()
+    done, is_waiting = 0, False
+    for _ in range(400):
+        replies = [] if is_waiting else node.send(node.write())
+        node.machine.chores["eviction"].step(lambda: True)
+        replies += node.turn().get(node.session.id, [])
+        done, is_waiting = done + replies.count("OK"), not replies
+        assert node.machine.keyspace.budget.used_bytes < 35 * MB
+    assert done > 10
+
+
+def test_only_scripts_that_may_write_take_turns() -> None:
+    node = SlowNode()
+    assert node.connect().send(("EVAL", "return 1", 0)) == []
+    assert node.send(("EVAL_RO", "return 1", 0)) == [1]
+
+
+def test_while_writers_wait_for_eviction_a_script_that_cannot_wait_is_not_refused() -> None:
+    node = full_of_small_keys()
+    assert not all(node.send(node.write()) or node.turn() for _ in range(20))
+    client = node.connect()
+    note_hangup(client.session)
+    assert client.call("EVAL", "return redis.call('SET', 'k', 'v')", 0) == "OK"
+
+
+@pytest.mark.slow
+def test_writers_do_not_wait_until_a_lower_limit_is_met() -> None:
+    node = full_of_small_keys(60 * MB)
+    for number in range(50):
+        assert node.send(("SET", number, bytes(50_000))) or node.turn()
+    assert node.machine.keyspace.budget.used_bytes > 48 * MB
 
 
 def test_a_stranger_is_refused_at_once() -> None:
     node = SlowNode()
     node.call("CONFIG", "SET", "requirepass", "secret")
-    while node.send(node.write()):
-        pass
+    assert not all(node.send(node.write()) for _ in range(5))
     assert node.connect().call("SET", "k", "v").startswith("NOAUTH")
