@@ -59,7 +59,7 @@ class Eviction:
         gate.on_shortage = self._before_command
         #: By how much the limit may be exceeded, because the chore is still evicting that.
         self._overdraft_bytes = 0
-        #: The most memory that the overdraft may cover: a little more than the least since it began.
+        #: The overdraft covers no more than this: a little above the least use since it began.
         self._ceiling_bytes = 0
         #: `evicted_count` when the limit was set. Until it changes, the cache has not been full.
         self._evicted_before = 0
