@@ -63,6 +63,19 @@ class BusLink:
         self.name = ""
         self.signer: Signer | None = None
 
+    def flush(self) -> None:
+        """Send what the kernel accepts at once, unless the link is encrypted."""
+        if self.direct is None or self.is_sending or not self.outgoing:
+            return
+        data = b"".join(self.outgoing)
+        try:
+            sent = os.write(self.direct.fileno(), data)
+        except OSError:
+            # If there is an error, the link's task will handle it.
+            return
+        self.outgoing[:] = [data[sent:]] if sent < len(data) else []
+        self.outgoing_bytes -= sent
+
 
 class Bus:
     """Carries out the orders of the gossip core; see `cluster.ClusterRuntime`."""
@@ -176,16 +189,7 @@ class Bus:
     def flush(self) -> None:
         """Send queued output on unencrypted links without waiting, during a long command."""
         for link in self._links.values():
-            if link.direct is None or link.is_sending or not link.outgoing:
-                continue
-            data = b"".join(link.outgoing)
-            try:
-                sent = os.write(link.direct.fileno(), data)
-            except OSError:
-                # If there is an error, the link's task will handle it.
-                continue
-            link.outgoing[:] = [data[sent:]] if sent < len(data) else []
-            link.outgoing_bytes -= sent
+            link.flush()
 
     def buffered(self) -> dict[int, int]:
         """The number of queued bytes, for each link that has any."""
@@ -388,6 +392,8 @@ class Bus:
         try:
             while True:
                 await link.wake.wait()
+                # `send_all` yields, so a long command could begin while the link is taken.
+                link.flush()
                 data = b"".join(link.outgoing)
                 link.outgoing.clear()
                 if not data:

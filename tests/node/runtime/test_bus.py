@@ -1,4 +1,4 @@
-"""What the cluster bus does by itself: here, with a nodes.conf that cannot be saved."""
+"""What the cluster bus does by itself."""
 
 import errno
 import os
@@ -9,7 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from clustrio.gossip.nodes_conf import decode_nodes_conf
-from clustrio.node.runtime.cluster.bus import Bus
+from clustrio.node.runtime.cluster.bus import Bus, BusLink
 from clustrio.node.runtime.system.log import RedisLog
 from clustrio.node.runtime.system.nodes_file import NodesFile
 
@@ -44,3 +44,24 @@ def test_what_others_do_not_rely_on_is_saved_as_soon_as_there_is_room(tmp_path: 
     told = log.read_text()
     assert told.count("config file: No space left on device. Retrying") == 1
     assert told.count("has been saved after") == 1
+
+
+async def test_a_long_command_can_use_a_link_wherever_its_writing_task_is(tmp_path: Path) -> None:
+    file = NodesFile(str(tmp_path / "nodes.conf"))
+    bus, link = Bus(node_serving([1]).machine, RedisLog(""), file), BusLink(1)
+    file.close()
+    bus._links[1] = link
+    ours, theirs = socket.socketpair()
+    with theirs, trio.socket.from_stdlib_socket(ours) as link.direct:
+        async with trio.open_nursery() as nursery:
+            stream = trio.SocketStream(link.direct)
+            nursery.start_soon(bus._write, link, stream, nursery.cancel_scope)
+            # trio runs its tasks in a random order.
+            for _ in range(200):
+                link.outgoing.append(b"ping ")
+                link.wake.set()
+                await trio.lowlevel.checkpoint()
+                link.outgoing.append(b"alive")
+                bus.flush()
+                assert theirs.recv(100, socket.MSG_DONTWAIT) == b"ping alive"
+            nursery.cancel_scope.cancel()
