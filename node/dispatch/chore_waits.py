@@ -36,7 +36,10 @@ class ChoreWait(Wait):
 
     @staticmethod
     def is_possible(session: Session) -> bool:
-        """Scripts, transactions and the links of replication cannot wait; strangers need not."""
+        """False within scripts and transactions, and on the links of replication.
+
+        An unauthenticated client doesn't wait either, because it only gets NOAUTH.
+        """
         return (
             session.may_block
             and session.authenticated

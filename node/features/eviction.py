@@ -66,7 +66,7 @@ class Eviction:
         self._chore = kernel.chores.add(
             "eviction", self._step, self._backlog, high_backlog=4 * _RESERVE_MAX_BYTES
         )
-        self._writers = WriterQueue(clients, kernel.chores, lambda: self._is_outrun)
+        self._writers = WriterQueue(clients, kernel.chores, lambda: self._are_writers_ahead)
 
     def set_limit(self, limit_bytes: int) -> None:
         """Apply a new value of `maxmemory`; 0 means no limit."""
@@ -166,8 +166,8 @@ class Eviction:
 
     @property
     def is_exceeded(self) -> bool:
-        """Whether the limit is exceeded beyond remedy, or the system refuses memory."""
-        return (self._needs_room and not self._is_outrun) or self._is_short()
+        """Whether a script must be refused: eviction cannot help, or the system has no memory."""
+        return (self._needs_room and not self._are_writers_ahead) or self._is_short()
 
     def _excess_bytes(self) -> int:
         """By how much the limit is exceeded."""
@@ -186,16 +186,17 @@ class Eviction:
         self._overdraft_bytes = size_bytes
 
     def _overdraw(self) -> None:
-        """Leave the excess to the chore, but not more and more of it."""
+        """Leave the excess to the chore, up to the ceiling."""
         budget = self._kernel.keyspace.budget
         limit_bytes = budget.limit_bytes - self._overdraft_bytes
         ceiling_bytes = budget.used_bytes + self._reserve_bytes
+        # The ceiling only falls, unless the overdraft is new or the limit has risen above it.
         if not (self._overdraft_bytes and limit_bytes < self._ceiling_bytes < ceiling_bytes):
             self._ceiling_bytes = ceiling_bytes
         self._set_overdraft(max(0, min(budget.used_bytes, self._ceiling_bytes) - limit_bytes))
 
     @property
-    def _is_outrun(self) -> bool:
+    def _are_writers_ahead(self) -> bool:
         """Whether the data has grown while the chore was evicting."""
         has_grown = self._kernel.keyspace.budget.used_bytes > self._ceiling_bytes
         return bool(self._overdraft_bytes) and has_grown and self._needs_room

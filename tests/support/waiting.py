@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from clustrio.tools.local.views import rest_after_poll
+from clustrio.tools.local.views import sleep_after_poll
 
 #: Far longer than anything takes, even on a machine with too much to do. Only failures cost time.
 PATIENCE_S: Final = 120.0
@@ -19,4 +19,4 @@ def wait_for(condition: Callable[[], object], poll_s: float = _POLL_S) -> None:
         if condition():
             return
         assert looked_s < started_s + PATIENCE_S, f"still not true after {PATIENCE_S:g} s"
-        rest_after_poll(started_s, looked_s, poll_s)
+        sleep_after_poll(started_s, looked_s, poll_s)

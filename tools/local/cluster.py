@@ -77,6 +77,7 @@ PROCESSES: Final = "processes"
 CLIENTS_SIDE: Final = "clients"
 #: After this time without progress, the node timeout is increased.
 _PATIENCE_S: Final = 5.0
+#: How often `reset` starts the nodes until they have their original roles.
 _STARTS_MAX: Final = 3
 _NOT_RUNNING: Final = "the cluster is not running: use `with`, or call start()"
 

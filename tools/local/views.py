@@ -19,7 +19,7 @@ from .node import Node
 from .shape import NodePlan
 
 POLL_S: Final = 0.01
-_REST_MAX_S: Final = 0.25
+_SLEEP_MAX_S: Final = 0.25
 #: Far longer than anything takes: only failures cost time.
 PATIENCE_S: Final = 120.0
 
@@ -188,13 +188,13 @@ def wait_until(
             raise WaitTimeoutError(
                 f"not within {passed_s:.1f} s: {what}: {missing}\n{take_snapshot(nodes)}{excuse()}"
             )
-        rest_after_poll(started_s, looked_s)
+        sleep_after_poll(started_s, looked_s)
 
 
-def rest_after_poll(started_s: float, looked_s: float, at_least_s: float = POLL_S) -> None:
-    """Leave most of the CPU to those who are waited for; a wait gets longer by a twentieth."""
+def sleep_after_poll(started_s: float, looked_s: float, at_least_s: float = POLL_S) -> None:
+    """Sleep at least as long as the poll took, and back off as the wait gets longer."""
     now_s = time.monotonic()
-    time.sleep(max(at_least_s, now_s - looked_s, min((now_s - started_s) / 20, _REST_MAX_S)))
+    time.sleep(max(at_least_s, now_s - looked_s, min((now_s - started_s) / 20, _SLEEP_MAX_S)))
 
 
 def is_as_planned(nodes: Sequence[Node], plans: Sequence[NodePlan]) -> bool:
