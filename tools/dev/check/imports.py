@@ -40,6 +40,7 @@ _LAYERS: Final = (
     ("extension",),
     ("node/modules", "node/commands"),
     ("node/machine", "node/settings", "node"),
+    ("node/platforms",),
     ("node/runtime/system",),
     ("node/runtime/clients",),
     ("node/runtime/persistence",),

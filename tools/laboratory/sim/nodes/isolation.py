@@ -22,7 +22,7 @@ from random import Random
 from types import BuiltinFunctionType, FunctionType, ModuleType
 from typing import Any, Final, TypeVar
 
-from .....node import runtime
+from .....node import platforms, runtime
 from .....node.config import Config
 from .....node.core import IS_COMPILED
 from .....node.data.clock import Clock
@@ -100,7 +100,11 @@ class _SimulatedThreads:
 @cache
 def preload() -> list[ModuleType]:
     """Import the server and build its command table once, instead of in every child."""
-    found = pkgutil.walk_packages(runtime.__path__, f"{runtime.__name__}.")
+    found = [
+        module
+        for package in (platforms, runtime)
+        for module in pkgutil.walk_packages(package.__path__, f"{package.__name__}.")
+    ]
     modules = [import_module(module.name) for module in found]
     config = Config(DiskFiles(), directory=os.getcwd())
     Machine(config, RedisLog(level="nothing"), Random(0), int, Clock(0), SystemProcess())
