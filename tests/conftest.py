@@ -19,6 +19,7 @@ from clustrio.tools.local.server_process import CLUSTRIO, shortcuts
 
 from .support.engines import FETCH, are_here
 from .support.forked import fork_server
+from .support.platforms import IS_LINUX, IS_WINDOWS
 from .support.postgres import has_postgres
 from .support.servers import REQUIRE_VARIABLE, has_redis
 
@@ -39,6 +40,11 @@ _SERVERS = {
 #: Seconds that a round may take on a busy machine.
 _CRASH_ROUND_MAX_S = 30
 _SLOW_MODULE = re.compile(rb"^pytestmark = (\[[^]]*)?pytest\.mark\.slow\b", re.MULTILINE)
+_POSIX_MODULE = re.compile(rb"^pytestmark = (\[[^]]*)?pytest\.mark\.posix\b", re.MULTILINE)
+#: Every test in these directories is marked `posix`.
+_POSIX_DIRECTORIES = [Path(__file__).parent / name for name in ("deploy", "sim/nodes")]
+#: pytest puts a test's ID in an environment variable, which Windows limits to 32,767 characters.
+_PARAMETER_ID_MAX = 500
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -91,7 +97,8 @@ def pytest_configure(config: pytest.Config) -> None:
     # A shell ignores SIGINT for what it starts in the background, and so would all that we start.
     if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.default_int_handler)
-    shortcuts[CLUSTRIO] = fork_server
+    if IS_LINUX:
+        shortcuts[CLUSTRIO] = fork_server
     # A node that contained its bugs would hide them from the tests.
     os.environ[FATAL_BUGS_VARIABLE] = "1"
     # Ten thousand tests, and tens of thousands of dicts for each node in memory: a collector that
@@ -111,15 +118,39 @@ def pytest_configure(config: pytest.Config) -> None:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Avoid importing modules in which `-m 'not slow'` would deselect every test."""
-    if config.option.markexpr != "not slow" or not collection_path.match("test_*.py"):
+    """Avoid importing modules in which every test would be deselected."""
+    if IS_WINDOWS and _is_in_posix_directory(collection_path):
+        return True
+    unwanted = [_POSIX_MODULE] if IS_WINDOWS else []
+    if config.option.markexpr == "not slow":
+        unwanted.append(_SLOW_MODULE)
+    if not unwanted or not collection_path.match("test_*.py"):
         return None
+    source = collection_path.read_bytes()
     # Returning False would override pytest's own rules, such as --ignore.
-    return True if _SLOW_MODULE.search(collection_path.read_bytes()) else None
+    return True if any(mark.search(source) for mark in unwanted) else None
+
+
+def _is_in_posix_directory(path: Path) -> bool:
+    return any(map(path.is_relative_to, _POSIX_DIRECTORIES))
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    if _is_in_posix_directory(item.path):
+        item.add_marker(pytest.mark.posix)
+
+
+def pytest_make_parametrize_id(val: object) -> str | None:
+    """Shorten the IDs of very long parameters."""
+    if isinstance(val, str | bytes) and len(val) > _PARAMETER_ID_MAX:
+        return f"{val[:40]!a}...{len(val)}"
+    return None
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
     missing = [name for name, (is_here, _) in _SERVERS.items() if not is_here()]
+    if IS_WINDOWS:
+        missing.append("posix")
     compared = [item for item in items if any(map(item.get_closest_marker, missing))]
     if compared:
         config.hook.pytest_deselected(items=compared)

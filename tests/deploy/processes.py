@@ -4,6 +4,7 @@ All start with the same command. Only what tells two machines apart differs, and
 new address.
 """
 
+import os
 import shutil
 import signal
 import time
@@ -18,8 +19,8 @@ from attrs import evolve
 from clustrio.slots.address import Address
 from clustrio.tools.admin.connection import Access
 from clustrio.tools.dev.bench.restarts import unreadiness
-from clustrio.tools.local.forks import Fork
 from clustrio.tools.local.ports import reserve_port
+from clustrio.tools.local.server_process import RunningProcess
 
 from ..admin.shell import Result, admin
 from ..support.forked import fork_server
@@ -44,7 +45,7 @@ class Processes:
         self._exits = ExitStack()
         self._hosts = cycle(_HOSTS)
         self._pods: dict[int, Pod] = {}
-        self._processes: dict[int, Fork] = {}
+        self._processes: dict[int, RunningProcess] = {}
         self._port = self._http_port = 0
 
     def access(self, user: str = "admin") -> Access:
@@ -121,7 +122,7 @@ class Processes:
     def crashed(self, machine: str) -> Iterator[None]:
         numbers = self._numbers_on(machine)
         for number in numbers:
-            self._processes[number].send_signal(signal.SIGSTOP)
+            os.kill(self._processes[number].pid, signal.SIGSTOP)
         yield
         self._stop(numbers, signal.SIGKILL)
         self._start(numbers, [machine])
@@ -174,7 +175,7 @@ class Processes:
             name = f"{self._name}-{pod.number}"
             self._processes[pod.number] = self._fork(name, pod.address, words + own)
 
-    def _fork(self, name: str, address: Address, words: list[str]) -> Fork:
+    def _fork(self, name: str, address: Address, words: list[str]) -> RunningProcess:
         words = [*words, "--bind", address.host, "--bind-source-addr", address.host]
         words += ["--port", str(self._port), "--http-port", str(self._http_port)]
         words += ["--requirepass", self.password]
@@ -188,7 +189,8 @@ class Processes:
         processes = [self._processes.pop(number) for number in numbers]
         for number, process in zip(numbers, processes, strict=True):
             del self._pods[number]
-            process.send_signal(how)
+            if process.poll() is None:
+                os.kill(process.pid, how)
         for number, process in zip(numbers, processes, strict=True):
             process.wait(PATIENCE_S)
             if with_volumes or not self.setup.has_volumes:

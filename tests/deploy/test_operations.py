@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from clustrio.slots.address import Address
-from clustrio.tools.local.forks import Fork
+from clustrio.tools.local.server_process import RunningProcess
 
 from ..support.waiting import wait_for
 from .deployment import Setup
@@ -21,7 +21,7 @@ class Configured(Processes):
     node_timeout_ms = 15_000
     directives: tuple[str, ...] = ()
 
-    def _fork(self, name: str, address: Address, words: list[str]) -> Fork:
+    def _fork(self, name: str, address: Address, words: list[str]) -> RunningProcess:
         return super()._fork(name, address, [*words, *self.directives])
 
     def call(self, *words: str) -> str:

@@ -2,10 +2,11 @@
 
 import errno
 import os
-import signal
 from typing import Final
 
 from clustrio.node.runtime.system.disk import Disk
+
+from .platforms import kill_process
 
 #: The fault that kills the process at the chosen operation.
 KILL: Final = "kill"
@@ -32,7 +33,7 @@ class FaultyDisk(Disk):
 
     def kill(self) -> None:
         """Kill this process, as a crash would."""
-        os.kill(os.getpid(), signal.SIGKILL)
+        kill_process(os.getpid())
 
     def _step(self) -> None:
         if not self._is_due():

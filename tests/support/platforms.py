@@ -1,0 +1,28 @@
+"""What the tests need to know about the operating system.
+
+Apart from `tests/platforms`, this is the only test module that may look at `sys.platform`. Prefer
+a test that works everywhere. If a test can't apply to Windows at all, mark it `posix`.
+"""
+
+import os
+import signal
+import sys
+from typing import Final
+
+IS_WINDOWS: Final = sys.platform == "win32"
+IS_LINUX: Final = sys.platform == "linux"
+
+if sys.platform == "win32":
+    #: The exit code of a process after `kill_process`.
+    KILLED: Final[int] = 9
+
+    def kill_process(pid: int) -> None:
+        """End a process immediately, as a crash would."""
+        os.kill(pid, KILLED)
+
+else:
+    KILLED: Final[int] = -signal.SIGKILL
+
+    def kill_process(pid: int) -> None:
+        """End a process immediately, as a crash would."""
+        os.kill(pid, signal.SIGKILL)
