@@ -22,6 +22,7 @@ from ..errors import CommandError
 from ..extensions.running import THREAD_STATE
 from ..extensions.work import Workers
 from ..machine import Machine
+from ..platforms import clocks, entropy
 from ..replication.shutdown import Shutdown, ShutdownOptions
 from ..sources.declaring import DECLARED
 from ..version import REDIS_VERSION
@@ -62,8 +63,6 @@ from .system.nodes_file import NodesFile, NodesFileError
 from .system.position_file import PositionFile
 from .system.process import handling_interrupts
 from .system.process_info import SystemProcess
-from .system.randomness import PooledRandom
-from .system.real_time import monotonic_ns
 from .system.reloading import Reloader
 
 if TYPE_CHECKING:
@@ -112,7 +111,9 @@ class Server:
             ServerConfigFile(config_path) if config_path else None, is_shared=shares_process
         )
         clock = clock or SystemClock()
-        self.machine = Machine(config, log, PooledRandom(), monotonic_ns, clock, process)
+        self.machine = Machine(
+            config, log, entropy.new_generator(), clocks.monotonic_ns, clock, process
+        )
         #: The random generator of the gossip core.
         self.gossip_rng: Generator = self.machine.rng
         credentials = load_credential_files(self.machine)

@@ -15,6 +15,7 @@ import redis
 import time_machine
 
 from clustrio import Cache, LocalCluster, Server
+from clustrio.node.platforms import clocks
 from clustrio.node.runtime.system import clock
 from clustrio.tests.support.waiting import PATIENCE_S
 from clustrio.tools.common.polling import poll_until
@@ -191,7 +192,7 @@ def test_the_time_stands_still_while_a_freeze_ends(monkeypatch: pytest.MonkeyPat
         raise IndexError
 
     before_us = clock.unix_time_us()
-    monkeypatch.setattr(clock, "time_ns", half_stopped)
+    monkeypatch.setattr(clocks, "unix_time_ns", half_stopped)
     assert before_us <= clock.unix_time_us() <= time.time_ns() // 1000 + 1
 
 

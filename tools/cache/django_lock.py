@@ -9,7 +9,7 @@ from typing import Final, Self
 
 from redis.exceptions import LockError, LockNotOwnedError
 
-from ...node.runtime.system.real_time import monotonic
+from ...node.platforms.clocks import monotonic
 from .object_store import Objects
 
 #: All tokens have the same number of digits, so none is a prefix of another.

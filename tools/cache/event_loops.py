@@ -8,7 +8,7 @@ from typing import Any, Final, Protocol
 
 import trio
 
-from ...node.runtime.system.real_time import monotonic
+from ...node.platforms.clocks import monotonic
 
 EventLoop = asyncio.AbstractEventLoop | trio.lowlevel.TrioToken
 TaskFunction = Callable[..., Coroutine[Any, Any, Any]]

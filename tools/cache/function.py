@@ -19,7 +19,7 @@ import anyio
 import msgspec
 from attrs import evolve
 
-from ...node.runtime.system.real_time import monotonic
+from ...node.platforms.clocks import monotonic
 from ...node.sources.durations import Duration, milliseconds, ttl_function
 from .batches import Together, for_each
 from .callers import current_caller, current_transaction, in_background

@@ -14,9 +14,9 @@ import anyio
 from ...node.config import Config
 from ...node.dispatch.session import Session
 from ...node.machine import Machine
+from ...node.platforms import entropy
+from ...node.platforms.clocks import monotonic_ns
 from ...node.runtime.system.clock import EmbeddedClock, set_clock
-from ...node.runtime.system.randomness import PooledRandom
-from ...node.runtime.system.real_time import monotonic_ns
 from .event_loops import call_soon, current_loop
 
 _LOG: Final = logging.getLogger("clustrio.cache.memory")
@@ -46,7 +46,7 @@ class MemoryServer:
         config = Config()
         config.load('save ""\n')
         clock = EmbeddedClock()
-        self._machine = Machine(config, _NodeLog(), PooledRandom(), monotonic_ns, clock)
+        self._machine = Machine(config, _NodeLog(), entropy.new_generator(), monotonic_ns, clock)
         self._wires: dict[Session, MemoryWire] = {}
 
     def connect(self) -> "MemoryWire":

@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 import anyio
 from attrs import define
 
-from ...node.runtime.system.real_time import monotonic
+from ...node.platforms.clocks import monotonic
 from .errors import LoaderPausedError
 
 R = TypeVar("R")

@@ -18,7 +18,7 @@ from attrs import define, evolve, field
 from ...node.client.channel import Command, Reply
 from ...node.client.exchange import Done, Exchange, Send
 from ...node.client.topology import Topology
-from ...node.runtime.system.real_time import monotonic
+from ...node.platforms.clocks import monotonic
 from ...slots.address import Address
 from ...slots.hashing import key_slot
 from ..common.tls import Tls

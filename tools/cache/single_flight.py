@@ -15,7 +15,7 @@ import anyio
 import msgspec
 from attrs import define, evolve, field
 
-from ...node.runtime.system.real_time import monotonic
+from ...node.platforms.clocks import monotonic
 from .entries import ABSENT, Body, Kind, packed
 from .errors import LOG, CacheError
 from .event_loops import Spawner

@@ -21,7 +21,7 @@ import anyio
 from attrs import define, field, frozen
 
 from ...node.client.channel import Command, Reply
-from ...node.runtime.system.real_time import monotonic
+from ...node.platforms.clocks import monotonic
 from ...slots.hashing import hash_tag
 from ...slots.ring import Ring
 from .batches import for_each

@@ -17,7 +17,7 @@ from typing import Any, Final
 import msgspec
 from attrs import define, field, frozen
 
-from ...node.runtime.system.real_time import monotonic
+from ...node.platforms.clocks import monotonic
 from ...slots.hashing import key_slot
 from .entries import ABSENT
 from .errors import LOG, QueueFullError

@@ -4,7 +4,7 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from ...node.runtime.system.real_time import monotonic
+from ...node.platforms.clocks import monotonic
 
 _INTERVAL_MIN_S: Final = 0.01
 _INTERVAL_MAX_S: Final = 0.25

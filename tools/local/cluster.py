@@ -24,7 +24,7 @@ from typing import TYPE_CHECKING, Final, Self
 from attrs import evolve
 
 from ...node.client.nodes import own_line
-from ...node.runtime.system.real_time import monotonic
+from ...node.platforms.clocks import monotonic
 from ...slots.hashing import key_slot
 from ...slots.slotset import SlotSet
 from ..observe.reports import ReportSocket

@@ -22,6 +22,7 @@ from ...node.data.database import Database
 from ...node.dispatch.registry import Command, Flag
 from ...node.errors import CommandError
 from ...node.observe.traffic import all_commands
+from ...node.platforms.clocks import monotonic
 from ...node.replication.shutdown import Shutdown, ShutdownOptions
 from ...node.runtime.clients.connection import Connection
 from ...node.runtime.clients.listeners import open_tcp_listeners
@@ -30,7 +31,6 @@ from ...node.runtime.system.clock import EmbeddedClock, set_clock
 from ...node.runtime.system.config_files import DiskFiles
 from ...node.runtime.system.disk import Disk
 from ...node.runtime.system.log import RedisLog
-from ...node.runtime.system.real_time import monotonic
 from ...node.scripting.running import Running
 from ..observe.reports import Reporter
 from .errors import LocalServerError

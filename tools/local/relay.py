@@ -29,7 +29,7 @@ import trio
 from attrs import Factory, define, frozen
 
 from ...gossip.signing import MAGIC, NONCE_BYTES, PROOF_BYTES
-from ...node.runtime.system.real_time import monotonic
+from ...node.platforms.clocks import monotonic
 from .errors import LocalServerError
 from .ports import listen
 from .shape import HOST, NodePlan

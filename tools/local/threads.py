@@ -16,8 +16,8 @@ from typing import TypeVar
 import trio
 
 from ...node.config.syntax import ConfigError, ConfigFileError
+from ...node.platforms.clocks import monotonic
 from ...node.runtime.clients.idle import IdleClock
-from ...node.runtime.system.real_time import monotonic
 from .engine import Launch
 from .errors import NodeDownError, NodeStartError
 from .full_disk import FillableDisk

@@ -75,7 +75,7 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
             cluster.reset()
             item.stash.setdefault(RESTORED, []).append(cluster)
     # Imported lazily, because loading the plugin must not load any part of a node.
-    from ...node.runtime.system.real_time import monotonic
+    from ...node.platforms.clocks import monotonic
 
     item.stash[BEGAN_S] = monotonic()
 

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final, Self
 
 import pytest
 
-from ...node.runtime.system.real_time import monotonic
+from ...node.platforms.clocks import monotonic
 from ...slots.slotset import SlotSet
 from ..local.shape import slot_ranges
 from ..observe.event_log import EventLog, NewNode

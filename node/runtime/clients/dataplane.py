@@ -45,8 +45,8 @@ from ...features.client_eviction import ClientEviction
 from ...features.output_limits import OutputLimits
 from ...features.pending_logins import PendingLogins
 from ...machine import Machine
+from ...platforms import clocks
 from ..system.clock import set_clock
-from ..system.real_time import monotonic_ns
 from ..system.threads import Wakeup
 from .connection import Connection, Service
 from .containment import ESSENTIAL
@@ -241,7 +241,7 @@ class DataPlane(DataPlaneBase):
             await trio.lowlevel.wait_readable(self.poller.fileno())
             scheduler.start_slice()
             while self.serve_until(scheduler.slice_ends_ns):
-                if monotonic_ns() < scheduler.slice_ends_ns:
+                if clocks.monotonic_ns() < scheduler.slice_ends_ns:
                     continue
                 if not scheduler.waiting:
                     break  # Yield to trio. If its tasks are all waiting, `serve_idle` takes over.
@@ -262,7 +262,7 @@ class DataPlane(DataPlaneBase):
         try:
             while self.is_idle and seconds > 0:
                 seconds = min(seconds, _IDLE_MAX_S)
-                ends_ns = monotonic_ns() + int(seconds * 1e9)
+                ends_ns = clocks.monotonic_ns() + int(seconds * 1e9)
                 wants_gap, left = bool(self.scheduler.waiting), self._serve(ends_ns, seconds)
                 # Either the time is up or trio has work to do. Only go on if Python code has run,
                 # in which case the idle time may have changed.

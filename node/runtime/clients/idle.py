@@ -16,7 +16,7 @@ from typing import Any
 
 import trio
 
-from ..system.real_time import monotonic
+from ...platforms import clocks
 from .dataplane import DataPlane
 
 
@@ -50,7 +50,7 @@ class IdleClock(trio.abc.Clock):
 
     def current_time(self) -> float:
         """Return the monotonic time in seconds."""
-        return self._offset_s + monotonic()
+        return self._offset_s + clocks.monotonic()
 
     def deadline_to_sleep_time(self, deadline: float) -> float:
         """Serve clients until `deadline` if possible, and return how long trio should sleep."""
@@ -72,4 +72,4 @@ class IdleClock(trio.abc.Clock):
     def _idle_s(self) -> float:
         """Return the time until trio's next deadline, or 0 if a task has become runnable."""
         deadline: float = self._trio.deadlines.next_deadline()
-        return 0 if self._trio.runq else deadline - self._offset_s - monotonic()
+        return 0 if self._trio.runq else deadline - self._offset_s - clocks.monotonic()

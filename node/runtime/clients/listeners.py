@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Final
 
 from ...config import Config
 from ...dispatch.records import Records
+from ...platforms import clocks
 from ..system.log import RedisLog
-from ..system.real_time import monotonic
 
 if TYPE_CHECKING:
     from ...dispatch.kernel import Log
@@ -41,7 +41,7 @@ class AcceptFailures:
 
     def report(self, failure: OSError) -> None:
         """Log an error, which usually means that we ran out of file descriptors."""
-        now_s = monotonic()
+        now_s = clocks.monotonic()
         if now_s >= self._quiet_until_s:
             self._quiet_until_s = now_s + _QUIET_S
             self._log.warning(f"Accepting {self._what} connection: {failure.strerror}")

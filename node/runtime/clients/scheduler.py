@@ -20,7 +20,7 @@ from typing import Final
 from ...callbacks import do_nothing
 from ...core import SLICE_NS
 from ...data.chores import Chores
-from ..system.real_time import monotonic_ns
+from ...platforms import clocks
 
 #: The minimum length of a gap. A client that sends requests back to back pauses for less.
 _GAP_S: Final = 0.0001
@@ -66,7 +66,7 @@ class Scheduler:
 
     def start_slice(self) -> None:
         """Start a new time slice after trio's tasks have run."""
-        self.slice_ends_ns = monotonic_ns() + (0 if self.urgent_count else SLICE_NS)
+        self.slice_ends_ns = clocks.monotonic_ns() + (0 if self.urgent_count else SLICE_NS)
 
     def gap_s(self) -> float:
         """Return how long the clients must be silent before that counts as a gap."""
@@ -75,7 +75,7 @@ class Scheduler:
 
     def chore_due_ns(self) -> int:
         """Return the time at which a waiting chore must run even without a gap."""
-        return monotonic_ns() + self._chores.due_in_ns()
+        return clocks.monotonic_ns() + self._chores.due_in_ns()
 
     def run_chores(self, *, is_gap: bool) -> None:
         """Run the chores that are due, or the next step if there is a gap in the traffic."""

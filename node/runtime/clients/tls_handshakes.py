@@ -20,7 +20,7 @@ from typing import Final
 import trio
 
 from ...dispatch.kernel import Log
-from ..system.real_time import monotonic
+from ...platforms import clocks, threads
 from ..system.tls import TlsSocket
 from .containment import Containment
 from .poller import SystemPoller
@@ -49,7 +49,7 @@ class _Handshake:
         self.tls = context.wrap_bio(self.incoming, self.outgoing, server_side=True)
         self.received = 0
         self.step_count = 0
-        self.ends_at_s = monotonic() + HANDSHAKE_TIMEOUT_S
+        self.ends_at_s = clocks.monotonic() + HANDSHAKE_TIMEOUT_S
         self.is_over = False
         self.is_watched = True
 
@@ -166,7 +166,7 @@ class Handshakes:
             oldest = next(each for each in self._in_progress if each is not handshake)
             self._fail(oldest, ConnectionAbortedError("too many handshakes are in progress"))
         try:
-            await trio.to_thread.run_sync(handshake.tls.do_handshake)
+            await threads.run_in_thread(handshake.tls.do_handshake)
         except ssl.SSLWantReadError:
             self._advance(handshake, is_done=False)
         except ssl.SSLError as failure:
@@ -200,7 +200,7 @@ class Handshakes:
         """Disconnect peers that have timed out, a few at a time."""
         while True:
             await trio.sleep(_TIDY_PAUSE_S)
-            now_s = monotonic()
+            now_s = clocks.monotonic()
             while self._by_age and (self._by_age[0].is_over or self._by_age[0].ends_at_s <= now_s):
                 for _ in range(min(_TURNS, len(self._by_age))):
                     oldest = self._by_age[0]

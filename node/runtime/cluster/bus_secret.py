@@ -4,7 +4,6 @@ Until a peer has proved that it has the secret, at most 40 bytes are read from i
 a nonce and, if this node opened the connection, this node's proof.
 """
 
-import os
 from contextlib import suppress
 from typing import Final
 
@@ -13,6 +12,7 @@ import trio
 from ....gossip import limits
 from ....gossip.signing import MAGIC, NONCE_BYTES, PROOF_BYTES, SignatureError, Signer, accepts
 from ...config import Config
+from ...platforms import entropy
 from ..system.log import RedisLog
 
 #: Within this period, each warning is logged once, and at most `_COMPLAINTS_MAX` are logged.
@@ -38,7 +38,7 @@ class Greeter:
 
     async def greet(self, stream: trio.abc.Stream) -> Signer:
         """Perform the handshake on an outbound link. Raise SignatureError on failure."""
-        nonce = os.urandom(NONCE_BYTES)
+        nonce = entropy.random_bytes(NONCE_BYTES)
         hung_up = f"{_HUNG_UP} {_NO_SECRET}"
         greeting = await _exchange(stream, MAGIC + nonce, len(MAGIC) + NONCE_BYTES, hung_up)
         if not greeting.startswith(MAGIC):
@@ -61,7 +61,7 @@ class Greeter:
             raise SignatureError(_NO_SECRET)
         if start != MAGIC:
             raise SignatureError("the peer is not a cluster node")
-        nonce = os.urandom(NONCE_BYTES)
+        nonce = entropy.random_bytes(NONCE_BYTES)
         signer = Signer(nonce, await _exchange(stream, b"", NONCE_BYTES), is_outbound=False)
         proof = await _exchange(stream, MAGIC + nonce, PROOF_BYTES)
         self._renewed(signer).check_proof(proof)

@@ -23,11 +23,11 @@ from ...migration.transfers import (
     KeyTransfers,
     TransferConversation,
 )
+from ...platforms import clocks
 from ..clients.containment import Containment
 from ..clients.dataplane import DataPlane
 from ..clients.link import authenticate
 from ..system.clock import set_clock
-from ..system.real_time import monotonic
 from ..system.tls import TlsContexts, dial
 
 _KEPT_S: Final = 10.0
@@ -66,7 +66,7 @@ class _Connection:
     def __init__(self, stream: trio.abc.Stream) -> None:
         self.stream = stream
         self.selected: int | None = None
-        self.used_at_s = monotonic()
+        self.used_at_s = clocks.monotonic()
 
 
 class KeySender:
@@ -104,7 +104,7 @@ class KeySender:
     async def _drop_unused(self) -> None:
         while True:
             await trio.sleep(1)
-            oldest_s = monotonic() - _KEPT_S
+            oldest_s = clocks.monotonic() - _KEPT_S
             unused = []
             # Transfers change the cache, so finish updating it before the first checkpoint.
             for address, connections in list(self._kept.items()):
@@ -160,7 +160,7 @@ class KeySender:
             raise
         # After an error, it is unknown which database is selected.
         connection.selected = transfer.database if transfer.failure is None else None
-        connection.used_at_s = monotonic()
+        connection.used_at_s = clocks.monotonic()
         if self.count_connections() >= _KEPT_MAX:
             await trio.aclose_forcefully(connection.stream)
             return

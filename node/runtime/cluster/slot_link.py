@@ -19,9 +19,9 @@ from ...migration.exports import PIECE_BYTES
 from ...migration.jobs import SlotJob
 from ...migration.valkey import maybe_step
 from ...migration.window import SendWindow
+from ...platforms import clocks
 from ..clients.dataplane import DataPlane
 from ..system.clock import set_clock, unix_time_us
-from ..system.real_time import monotonic
 
 ANSWER_MAX_S: Final = 10.0
 SYNCSLOTS: Final = (b"CLUSTER", b"SYNCSLOTS")
@@ -126,7 +126,7 @@ class SlotLink:
         """How long the link has been waiting for the next reply."""
         if self.is_drained:
             return 0.0
-        return monotonic() - max(self._unanswered[0][1], self._answered_s)
+        return clocks.monotonic() - max(self._unanswered[0][1], self._answered_s)
 
     def maybe_next(self, pieces: Pieces) -> bytes | None:
         """Return the next chunk, if any, and count it as in flight."""
@@ -135,7 +135,7 @@ class SlotLink:
         if not words:
             return None
         data = encode_command((*_KEYS, *words))
-        self._unanswered.append((len(data), monotonic()))
+        self._unanswered.append((len(data), clocks.monotonic()))
         self._job.unacknowledged_bytes += len(data)
         self._job.byte_count += len(data)
         return data
@@ -149,7 +149,7 @@ class SlotLink:
 
     def _on_piece_answered(self) -> None:
         size, sent_s = self._unanswered.popleft()
-        self._answered_s = now_s = monotonic()
+        self._answered_s = now_s = clocks.monotonic()
         self._job.unacknowledged_bytes -= size
         self._window.on_answer(size, now_s - sent_s)
 

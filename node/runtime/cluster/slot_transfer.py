@@ -25,12 +25,12 @@ from ...migration.coordinator import JobOverError, SlotMigration
 from ...migration.exports import URGENT, Export
 from ...migration.handover import ONLY_DURABLE, Handovers
 from ...migration.jobs import JobState, Operation, SlotJob
+from ...platforms import clocks
 from ...replication.replica import MYID_REFUSALS
 from ...scripting.functions import Functions
 from ..clients.dataplane import DataPlane
 from ..clients.link import authenticate
 from ..system.clock import set_clock
-from ..system.real_time import monotonic
 from ..system.tls import TlsContexts, dial
 from .libraries import LibraryFetcher
 from .slot_link import ANSWER_MAX_S, SYNCSLOTS, LinkLostError, RefusedError, SlotLink, SlotLinkError
@@ -311,12 +311,12 @@ class SlotSender:
             epoch = await link.ask(*SYNCSLOTS, b"PREPARE")
             assert isinstance(epoch, int)
             await self._close_slots(job)
-            closed_at_s = monotonic()
+            closed_at_s = clocks.monotonic()
             try:
                 with self._plane.scheduler.urgent():
                     is_done = await self._change_owner(job, export, link, epoch)
             finally:
-                job.pause_ms = (monotonic() - closed_at_s) * 1000
+                job.pause_ms = (clocks.monotonic() - closed_at_s) * 1000
             if is_done:
                 self._machine.log.notice(
                     f"Slot migration {job.name}: {export.key_count} keys, {job.byte_count} bytes, "
@@ -335,7 +335,7 @@ class SlotSender:
         then, or the target drops the keys and declines.
         """
         await self._close_slots(job)
-        closed_at_s = monotonic()
+        closed_at_s = clocks.monotonic()
         refusal: str | None = _TOO_LONG
         try:
             with trio.move_on_after(self._machine.parts[SlotMigration].pause_max_s):
@@ -347,7 +347,7 @@ class SlotSender:
                     self._plane.flush_awake()
                     await trio.sleep(math.inf if refusal is None else _EPOCH_PAUSE_S)
         finally:
-            job.pause_ms = (monotonic() - closed_at_s) * 1000
+            job.pause_ms = (clocks.monotonic() - closed_at_s) * 1000
         if refusal is not None:
             raise SlotLinkError(refusal)
         # Return errors to clients from now on, rather than blocking them indefinitely.

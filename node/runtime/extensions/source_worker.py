@@ -12,11 +12,10 @@ connections are closed.
 import os
 import socket
 import sys
-import threading
-import time
 import traceback
 from collections.abc import Callable, Sequence
 from contextlib import ExitStack
+from functools import partial
 from inspect import isawaitable
 from typing import Any, Final
 
@@ -24,6 +23,7 @@ import hiredis
 
 from ...client.channel import Answer, Argument, Channel, Command
 from ...config import Config
+from ...platforms import clocks, threads
 from ...sources.declaring import DECLARED, PAUSE_MS, SourceFunction, find
 from .files import load_extensions
 
@@ -58,7 +58,7 @@ class Node:
         while isinstance(reply := self.call(*command), hiredis.ReplyError):
             if not str(reply).startswith(("LOADING", "CLUSTERDOWN")):
                 print(f"the node rejected SOURCE {command[1]!s}: {reply}", flush=True)
-            time.sleep(_RETRY_S)
+            clocks.sleep(_RETRY_S)
         return reply
 
     def call(self, *command: Argument) -> Any:
@@ -150,9 +150,9 @@ class Saver:
                 ((_, _, version), *_) = changes
                 self.save(self.without_unmapped_keys([each[:2] for each in changes]), version)
             if self._failures >= _FAILURES_MAX:
-                time.sleep(_RETRY_S)
+                clocks.sleep(_RETRY_S)
             elif self._failures or not (changes or waits):
-                time.sleep(min(max(source.behind_ms / 2000, _POLL_MIN_S), 1))
+                clocks.sleep(min(max(source.behind_ms / 2000, _POLL_MIN_S), 1))
 
     def without_unmapped_keys(
         self, changes: Sequence[tuple[bytes, bytes]]
@@ -257,10 +257,10 @@ def main(words: Sequence[str]) -> None:
         ]
         loaders = [Loader(node, DECLARED, finish, shows_errors=shows_errors) for node in nodes]
         workers: list[Loader | Saver] = [*savers, *loaders]
-        threads = [threading.Thread(target=_run, args=(worker,)) for worker in workers]
-        for thread in threads:
-            thread.start()
-        for thread in threads:
+        started = [
+            threads.start(partial(_run, each), "source", is_daemon=False) for each in workers
+        ]
+        for thread in started:
             thread.join()
 
 

@@ -12,16 +12,15 @@ would hang otherwise.
 import os
 import signal
 import sys
-import threading
-import time
 from collections.abc import Callable
+from functools import partial
 from types import FrameType
 from typing import Final
 
 from ...config import Config
 from ...extensions.execution import TooLateError
 from ...extensions.running import THREAD_STATE, RunningCommand
-from ..system.real_time import monotonic
+from ...platforms import clocks, threads
 
 _EVERY_S: Final = 0.02
 #: The watchdog thread exits after this long without calls.
@@ -34,10 +33,9 @@ class ExtensionGuard:
 
     def __init__(self, config: Config) -> None:
         self._config = config
-        self._thread = threading.get_ident()
-        #: macOS has no CPU clock for other threads, so the process clock is used there.
-        find_clock = getattr(time, "pthread_getcpuclockid", None)
-        self._clock: int | None = None if find_clock is None else find_clock(self._thread)
+        self._thread = threads.current_id()
+        #: The time limit applies to CPU time, which is unaffected by machine load.
+        self._cpu_time = clocks.cpu_clock_of_this_thread()
         #: The number of the command to interrupt, and the most recently sampled command and line.
         self._late = 0
         self._seen: tuple[int, int | None] = (0, None)
@@ -47,12 +45,10 @@ class ExtensionGuard:
         running = THREAD_STATE.running
         running.is_guarded = True
         end: Callable[[RunningCommand], None] = self._end_in_thread
-        if threading.current_thread() is threading.main_thread():
+        if threads.is_main_thread():
             signal.signal(_SIGNAL, self._on_signal)
             end = _send_signal
-        threading.Thread(
-            target=self._watch, args=(running, end), name="extension guard", daemon=True
-        ).start()
+        threads.start(partial(self._watch, running, end), "extension guard")
 
     def line_of(self, number: int) -> int | None:
         """Return the line at which the given command was last sampled, if any."""
@@ -60,11 +56,11 @@ class ExtensionGuard:
 
     def _watch(self, running: RunningCommand, end: Callable[[RunningCommand], None]) -> None:
         """Sample the node's thread and enforce the time limit."""
-        number, since = 0, monotonic()
+        number, since = 0, clocks.monotonic()
         spent_s, cpu_s = 0.0, self._cpu_time()
         while True:
-            time.sleep(_EVERY_S)
-            now, before_s, cpu_s = monotonic(), cpu_s, self._cpu_time()
+            clocks.sleep(_EVERY_S)
+            now, before_s, cpu_s = clocks.monotonic(), cpu_s, self._cpu_time()
             if running.number != number:
                 number, since, spent_s = running.number, now, 0.0
             elif running.function is None:
@@ -83,26 +79,13 @@ class ExtensionGuard:
                 self._late, spent_s = number, 0.0
                 end(running)
 
-    def _cpu_time(self) -> float:
-        """Return the CPU time of the node's thread, which is unaffected by machine load."""
-        if self._clock is None:
-            return time.process_time()
-        try:
-            return time.clock_gettime(self._clock)
-        except OSError:
-            return 0.0  # The node's thread has exited, so the watchdog soon will too.
-
     def _on_signal(self, number: int, frame: FrameType | None) -> None:
         if self._may_end(THREAD_STATE.running, frame):
             raise TooLateError
 
     def _end_in_thread(self, running: RunningCommand) -> None:
         if self._may_end(running, sys._current_frames().get(self._thread)):
-            # Imported lazily to keep startup fast.
-            import ctypes
-
-            thread, error = ctypes.c_ulong(self._thread), ctypes.py_object(TooLateError)
-            ctypes.pythonapi.PyThreadState_SetAsyncExc(thread, error)
+            threads.raise_in_thread(self._thread, TooLateError)
 
     def _may_end(self, running: RunningCommand, frame: FrameType | None) -> bool:
         """Return whether it's safe to raise here. If not, the current `call` raises when done."""

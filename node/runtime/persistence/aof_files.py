@@ -19,8 +19,8 @@ from ...persistence.aof_buffer import AofBuffer
 from ...persistence.aof_positions import Position
 from ...persistence.aof_postponement import Postponement
 from ...persistence.status import AofState
+from ...platforms import clocks
 from ..system.disk import Disk, FatalDiskError, size_of, unsynced
-from ..system.real_time import monotonic
 from .aof_increment import NewIncrement
 from .snapshots import snapshot_pieces, write_file
 
@@ -49,7 +49,7 @@ class AofFiles:
         self._waiting = b""
         self._increment_bytes = 0
         self._is_synced = True
-        self._last_sync_s = monotonic()
+        self._last_sync_s = clocks.monotonic()
         self._postponement = Postponement(self._state, machine.log)
         self._error_logged_s = 0.0
         #: The offsets of the AOF and of the replication stream after the last complete write.
@@ -182,7 +182,7 @@ class AofFiles:
         self.retire()
         self.descriptor = descriptor
         self._increment_bytes = os.fstat(descriptor).st_size
-        self._last_sync_s = monotonic()
+        self._last_sync_s = clocks.monotonic()
         self.written_position = self.synced_position = None
         self.buffer.start_file()
         self.buffer.has_timestamps = self._machine.config.aof_timestamp_enabled
@@ -346,7 +346,7 @@ class AofFiles:
         if self.is_syncing and not force:
             if in_thread:
                 return
-            if policy == "everysec" and self._postponement.is_wanted(monotonic()):
+            if policy == "everysec" and self._postponement.is_wanted(clocks.monotonic()):
                 return
         self._postponement.end()
         if self._write(descriptor, policy):
@@ -375,7 +375,7 @@ class AofFiles:
         if (elapsed_ns := timer() - started_ns) >= _NOTABLE_NS:
             self._machine.parts[Records].latency.note("aof-write", elapsed_ns // 1_000_000)
             if self.is_syncing and policy == "everysec":
-                self._postponement.on_write(elapsed_ns // 1_000_000, monotonic())
+                self._postponement.on_write(elapsed_ns // 1_000_000, clocks.monotonic())
         if written != wanted:
             self._on_short_write(descriptor, b"".join(pieces), written, error, policy)
             return False
@@ -420,7 +420,7 @@ class AofFiles:
         self._state.recheck()
 
     def _log_error(self, text: str) -> None:
-        now_s = monotonic()
+        now_s = clocks.monotonic()
         if now_s - self._error_logged_s > _LOG_ERROR_EVERY_S:
             self._error_logged_s = now_s
             self._machine.log.warning(text)
@@ -435,7 +435,7 @@ class AofFiles:
 
     def _maybe_sync(self, descriptor: int, policy: str, in_thread: bool) -> None:
         """Apply `appendfsync`: sync now, request a background fsync, or do nothing."""
-        is_early = self.is_syncing or monotonic() - self._last_sync_s < _SYNC_EVERY_S
+        is_early = self.is_syncing or clocks.monotonic() - self._last_sync_s < _SYNC_EVERY_S
         if policy == "everysec" and is_early:
             return
         is_exempt = self._machine.config.no_appendfsync_on_rewrite and self.buffer.stream is None
@@ -449,7 +449,7 @@ class AofFiles:
             )
         else:
             self._is_synced = True
-            self._last_sync_s = monotonic()
+            self._last_sync_s = clocks.monotonic()
             self.wants_sync = True
 
     def sync_now(self, descriptor: int) -> None:
@@ -459,7 +459,7 @@ class AofFiles:
         except OSError as failure:
             raise unsynced(failure.strerror) from None
         self._is_synced = True
-        self._last_sync_s = monotonic()
+        self._last_sync_s = clocks.monotonic()
         self.synced_position = self.written_position
         self.note_synced(self.written_mark)
 

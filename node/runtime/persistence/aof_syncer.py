@@ -15,8 +15,8 @@ from ...dispatch.records import Records
 from ...machine import Machine
 from ...persistence.aof_positions import Position
 from ...persistence.status import AofState
+from ...platforms import clocks
 from ..system.disk import Disk, FatalDiskError
-from ..system.real_time import monotonic, monotonic_ns
 from ..system.threads import ReaderRegistry, Threads
 from .aof_files import AofFiles
 
@@ -26,15 +26,15 @@ _NOTE_EVERY_S: Final = 1.0
 
 def _sync(disk: Disk, descriptors: list[int], directory: str | None) -> tuple[str | None, int]:
     """Sync and close files. Return the error, if any, and the duration in nanoseconds."""
-    started_ns = monotonic_ns()
+    started_ns = clocks.monotonic_ns()
     try:
         for descriptor in descriptors:
             disk.sync(descriptor)
         if directory is not None:
             disk.sync_directory(directory)
-        return None, monotonic_ns() - started_ns
+        return None, clocks.monotonic_ns() - started_ns
     except OSError as failure:
-        return failure.strerror or str(failure), monotonic_ns() - started_ns
+        return failure.strerror or str(failure), clocks.monotonic_ns() - started_ns
     finally:
         for descriptor in descriptors:
             os.close(descriptor)
@@ -105,10 +105,10 @@ class AofSyncer:
             or self._state.aof_state is not AofState.ON
             or files.waiting_bytes
             or position in (None, files.buffer.position_taken)
-            or not (is_last or monotonic() - self._noted_s >= _NOTE_EVERY_S)
+            or not (is_last or clocks.monotonic() - self._noted_s >= _NOTE_EVERY_S)
         ):
             return
-        self._noted_s = monotonic()
+        self._noted_s = clocks.monotonic()
         files.buffer.note_position(position)
         self.flush(is_last)
 

@@ -5,7 +5,6 @@ bytes to a temporary file, then syncs and installs the file. The thread never ac
 """
 
 import os
-import threading
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -16,6 +15,7 @@ from ...formats.rdb.layout import Layout
 from ...machine import Machine
 from ...persistence.snapshot import Snapshot
 from ...persistence.status import RunKind
+from ...platforms import threads
 from ..system.disk import Disk
 from ..system.threads import ReaderRegistry, Threads
 from .snapshots import FileWriter
@@ -53,7 +53,7 @@ class BackgroundSaver:
         self._thread: Threads | None = Threads(plane, "save", 1)
         self._run: _Run | None = None
         #: Held by the thread while it installs a file.
-        self.lock = threading.Lock()
+        self.lock = threads.Lock()
         machine.snapshots.connect(SpillFiles(machine, disk, self.close_later))
 
     def begin(self, kind: RunKind, on_end: OnEnd, *, feeds_replicas: bool = False) -> None:

@@ -9,8 +9,8 @@ import trio
 
 from ...formats.manifest import Manifest, ManifestError
 from ...machine import Machine
+from ...platforms import clocks
 from ..system.log import RedisLog
-from ..system.real_time import monotonic
 from .aof_files import AofFiles
 from .file_loader import LoadError, load_aof, load_snapshot
 from .set_aside import SetAsideFiles
@@ -144,14 +144,14 @@ class DataLoader:
         return self._machine.clock.unix_time_us() / 1e6 - self._machine.loading.started_ms / 1e3
 
     async def _load_in_turns(self, steps: Iterator[None], on_long: Callable[[], None]) -> None:
-        slice_ends = monotonic() + _LOADING_ALONE_S
+        slice_ends = clocks.monotonic() + _LOADING_ALONE_S
         effects = self._machine.keyspace.effects
         dirty_before = effects.dirty
         for _ in steps:
-            if monotonic() >= slice_ends:
+            if clocks.monotonic() >= slice_ends:
                 on_long()
                 await trio.lowlevel.checkpoint()
-                slice_ends = monotonic() + _LOADING_SLICE_S
+                slice_ends = clocks.monotonic() + _LOADING_SLICE_S
         # Loaded data is already on disk, and doesn't count as a change.
         effects.dirty = dirty_before
 

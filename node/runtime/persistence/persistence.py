@@ -8,13 +8,13 @@ import contextlib
 import os
 from collections.abc import Callable
 from functools import partial
-from time import sleep
 from typing import Final
 
 from ...formats.manifest import ManifestError
 from ...machine import Machine
 from ...persistence.aof_positions import ShardStream
 from ...persistence.status import AofState, RunKind
+from ...platforms import clocks
 from ..system.disk import Disk
 from ..system.log import RedisLog
 from .aof_files import AofFiles
@@ -170,7 +170,9 @@ class ServerPersistence:
         """Switch to the new increment, and start the snapshot at exactly the same point."""
         if self._machine.keyspace.effects.depth:
             # A long-running script is only partly executed, so try again later.
-            self.saver.prepare(partial(sleep, _RETRY_S), partial(self._change_file, increment))
+            self.saver.prepare(
+                partial(clocks.sleep, _RETRY_S), partial(self._change_file, increment)
+            )
             return
         self._write_all_of_aof()
         self.files.use_increment(increment)

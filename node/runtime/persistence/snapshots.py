@@ -4,7 +4,6 @@ SAVE does this in the foreground. `background.py` uses the same building blocks.
 """
 
 import os
-import time
 from collections.abc import Iterable, Iterator
 from typing import Final
 
@@ -15,6 +14,7 @@ from ...formats.rewriting import CommandLayout
 from ...machine import Machine
 from ...observe.data_size import memory_use
 from ...persistence.aof_buffer import timestamp_line
+from ...platforms import clocks
 from ..system.disk import Disk
 
 #: With `rdb-save-incremental-fsync`, the file is synced after every this many bytes.
@@ -67,7 +67,7 @@ def base_layout(machine: Machine, *, is_snapshot: bool) -> Layout:
 def snapshot_pieces(machine: Machine, *, is_aof_base: bool = False) -> Iterator[bytes]:
     """Yield the dataset as an RDB file in chunks. The data must not change during iteration."""
     if (delay_us := machine.config.rdb_key_save_delay) > 0:
-        time.sleep(machine.keyspace.key_count() * delay_us / 1e6)
+        clocks.sleep(machine.keyspace.key_count() * delay_us / 1e6)
     yield from write_whole(machine.keyspace, rdb_layout(machine, is_aof_base=is_aof_base))
 
 

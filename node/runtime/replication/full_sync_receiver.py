@@ -25,6 +25,7 @@ from ...formats.rdb import (
     SnapshotReader,
     SoundnessCheck,
 )
+from ...platforms import threads
 from ...replication.replica import EOF_MARK_BYTES, FullResync, LinkError, Transfer
 from ...scripting.functions import Functions
 from ..clients.dataplane import DataPlane
@@ -152,7 +153,7 @@ class FullSyncReceiver:
                 disk.close(descriptor)
 
         try:
-            await trio.to_thread.run_sync(sync)
+            await threads.run_in_thread(sync)
             # Stop here if the node's primary was changed in the meantime, because clients may
             # already be writing to the old data.
             await trio.lowlevel.checkpoint_if_cancelled()
@@ -173,7 +174,7 @@ class FullSyncReceiver:
             disk.sync_directory(os.path.dirname(wanted))
 
         try:
-            await trio.to_thread.run_sync(replace)
+            await threads.run_in_thread(replace)
         except OSError as failure:
             self._log.warning(
                 f"Cannot rename the snapshot received from master to {wanted}: {failure.strerror}"

@@ -4,18 +4,12 @@ The other packages only read the time from the machine's clock, so every entry p
 must update that clock before calling into the machine.
 """
 
-import time as system
 from contextlib import suppress
-from time import time, time_ns
-from typing import Final
 
 from ...data.clock import Clock
-from .real_time import monotonic, monotonic_ns
+from ...platforms import clocks
 
-#: On macOS, the monotonic clock itself advances while the machine is suspended.
-_ELAPSED: Final = getattr(system, "CLOCK_BOOTTIME", system.CLOCK_MONOTONIC)
-
-_last_unix_ns = time_ns()
+_last_unix_ns = clocks.unix_time_ns()
 
 
 def unix_time_us() -> int:
@@ -23,7 +17,7 @@ def unix_time_us() -> int:
     global _last_unix_ns
     # freezegun and time-machine raise IndexError while another thread starts or stops them.
     with suppress(IndexError):
-        _last_unix_ns = time_ns()
+        _last_unix_ns = clocks.unix_time_ns()
     # Round, because freezegun computes the nanoseconds from a float.
     return (_last_unix_ns + 500) // 1000
 
@@ -34,16 +28,16 @@ class SystemClock(Clock):
     __slots__ = ()
 
     def __init__(self) -> None:
-        super().__init__(int(time() * 1000))
+        super().__init__(int(clocks.unix_time() * 1000))
         self.is_of_system = True
 
     def unix_time_us(self) -> int:
         """Return the current Unix time in microseconds."""
-        return time_ns() // 1000 + self.ahead_ms * 1000
+        return clocks.unix_time_ns() // 1000 + self.ahead_ms * 1000
 
     def elapsed_ms(self) -> int:
         """Return the current monotonic time, including time that the machine was suspended."""
-        return system.clock_gettime_ns(_ELAPSED) // 1_000_000
+        return clocks.elapsed_ns() // 1_000_000
 
 
 class EmbeddedClock(SystemClock):
@@ -56,11 +50,11 @@ class EmbeddedClock(SystemClock):
         self.is_embedded = True
         #: If this is cleared, the Unix time keeps running too, like that of a separate server.
         self.follows_tests = True
-        self._origin_us = self.unix_time_us() - monotonic_ns() // 1000
+        self._origin_us = self.unix_time_us() - clocks.monotonic_ns() // 1000
         self.catch_up()
 
     def _steady_us(self) -> int:
-        return self._origin_us + monotonic_ns() // 1000
+        return self._origin_us + clocks.monotonic_ns() // 1000
 
     def unix_time_us(self) -> int:
         """Return the current Unix time in microseconds."""
@@ -77,5 +71,5 @@ def set_clock(clock: Clock) -> None:
     if clock.is_embedded:
         clock.catch_up()
     else:
-        clock.now_ms = int(time() * 1000) + clock.ahead_ms
-    clock.monotonic_ms = int(monotonic() * 1000)
+        clock.now_ms = int(clocks.unix_time() * 1000) + clock.ahead_ms
+    clock.monotonic_ms = int(clocks.monotonic() * 1000)

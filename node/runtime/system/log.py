@@ -8,10 +8,10 @@ level, text.
 
 import os
 import sys
-import time
 import traceback
 from typing import Final, TextIO
 
+from ...platforms import clocks
 from .clock import unix_time_us
 
 LEVELS: Final = ("debug", "verbose", "notice", "warning", "nothing")
@@ -32,7 +32,7 @@ class RedisLog:
         if LEVELS.index(level) < LEVELS.index(self.level):
             return
         now = unix_time_us() / 1e6
-        stamp = time.strftime("%d %b %Y %H:%M:%S", time.localtime(now))
+        stamp = clocks.format_local_time("%d %b %Y %H:%M:%S", now)
         line = (
             f"{os.getpid()}:{self.role} {stamp}.{int(now * 1000) % 1000:03d} "
             f"{_MARKS[level]} {text}\n"

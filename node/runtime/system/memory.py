@@ -6,7 +6,6 @@ import sys
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path, PurePosixPath
-from time import thread_time
 from typing import Final
 
 import trio
@@ -14,7 +13,7 @@ import trio
 from ...core import would_grant
 from ...features.resident_memory import ResidentMemory
 from ...machine import Machine
-from .real_time import monotonic
+from ...platforms import clocks, threads
 
 _STATM: Final = "/proc/self/statm"
 #: A full cache can replace tens of MB within one tick, so poll more often during eviction.
@@ -122,9 +121,11 @@ class MemoryWatch:
                 await trio.sleep(_BUSY_PAUSE_S)
             else:
                 await until_tick()
-            if monotonic() >= may_trim_s and self._resident.should_trim(grown_bytes(), _now_ms()):
+            if clocks.monotonic() >= may_trim_s and self._resident.should_trim(
+                grown_bytes(), _now_ms()
+            ):
                 took_s = await self._run_trim()
-                may_trim_s = monotonic() + _TRIM_REST * took_s
+                may_trim_s = clocks.monotonic() + _TRIM_REST * took_s
                 self._resident.note_trimmed(grown_bytes())
             self._resident.adjust_budget(grown_bytes(), _now_ms())
 
@@ -133,18 +134,18 @@ class MemoryWatch:
         if not would_grant(_ROOM_FOR_THREAD_BYTES):
             return _timed(self._trim)
         try:
-            return await trio.to_thread.run_sync(_timed, self._trim)
+            return await threads.run_in_thread(_timed, self._trim)
         except RuntimeError:
             # A thread can't be started, possibly because memory is low.
             return _timed(self._trim)
 
 
 def _now_ms() -> int:
-    return int(monotonic() * 1000)
+    return int(clocks.monotonic() * 1000)
 
 
 def _timed(function: Callable[[], object]) -> float:
     """Return the CPU time of a call, which excludes time spent waiting for the GIL."""
-    started_s = thread_time()
+    started_s = clocks.thread_cpu_time()
     function()
-    return thread_time() - started_s
+    return clocks.thread_cpu_time() - started_s

@@ -5,12 +5,12 @@ import platform
 import resource
 import sys
 from collections.abc import Callable
-from time import sleep
 from typing import Final
 
 from ...dispatch.process import ConfigFile, CpuTimes
 from ...dispatch.session import Session
 from ...errors import CommandError
+from ...platforms import clocks
 from .crashes import crash
 from .memory import group_limit_bytes
 
@@ -47,7 +47,7 @@ class SystemProcess:
 
     def sleep(self, seconds: float) -> None:
         """Block the whole node."""
-        sleep(seconds)
+        clocks.sleep(seconds)
 
     def crash(self) -> None:
         """Crash for DEBUG SEGFAULT. Raise CommandError if the process contains other nodes."""

@@ -13,6 +13,7 @@ import trio
 
 from ...dispatch.records import Records, Reloads
 from ...machine import Machine
+from ...platforms import threads
 from .clock import set_clock
 
 T = TypeVar("T")
@@ -122,4 +123,4 @@ class Reloader:
 
 
 async def _in_thread(function: Callable[[], T]) -> T:
-    return await trio.to_thread.run_sync(function, abandon_on_cancel=True)
+    return await threads.run_in_thread(function, abandon_on_cancel=True)

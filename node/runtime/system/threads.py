@@ -5,14 +5,13 @@ step, which takes milliseconds while clients keep the loop busy.
 """
 
 import os
-import threading
 from collections import deque
 from collections.abc import Callable
 from functools import partial
-from queue import SimpleQueue
 from typing import Any, Final, Protocol
 
 from ...extensions.work import Done
+from ...platforms import threads
 
 
 class ReaderRegistry(Protocol):
@@ -31,7 +30,7 @@ class Wakeup:
         self._ours, self._theirs = os.pipe()
         self._is_open = True
         #: Prevents a thread from writing to a descriptor that has been closed and possibly reused.
-        self._closing = threading.Lock()
+        self._closing = threads.Lock()
         plane.add_reader(self._ours, self._on_readable)
 
     def schedule(self, function: Callable[[], object]) -> bool:
@@ -61,38 +60,22 @@ class Threads:
 
     def __init__(self, plane: ReaderRegistry, name: str, count: int) -> None:
         self._plane: Final = plane
-        self._name, self._count = name, count
-        self._threads: list[threading.Thread] = []
-        self._jobs: SimpleQueue[tuple[Callable[[], Any], Done] | None] = SimpleQueue()
+        self._pool: Final = threads.Pool(name)
+        self._count = count
         self._unfinished = 0
         self._wakeup: Wakeup | None = None
 
     def begin(self, job: Callable[[], Any], done: Done) -> None:
         """Run a job in a thread; the loop calls `done` with its result or its failure."""
         self._wakeup = wakeup = self._wakeup or Wakeup(self._plane)
-        if len(self._threads) < min(self._unfinished + 1, self._count):
-            thread = threading.Thread(
-                target=self._work, args=[wakeup], name=self._name, daemon=True
-            )
-            thread.start()
-            self._threads.append(thread)
+        self._pool.grow_to(min(self._unfinished + 1, self._count))
         self._unfinished += 1
-        self._jobs.put((job, done))
+        self._pool.submit(job, partial(self._report, wakeup, done))
 
-    def _work(self, wakeup: Wakeup) -> None:
-        while self._do(self._jobs.get(), wakeup):
-            pass
-
-    def _do(self, order: tuple[Callable[[], Any], Done] | None, wakeup: Wakeup) -> bool:
-        """Run a job without keeping references to its data. Return whether to keep running."""
-        if order is None:
-            return False
-        job, done = order
-        try:
-            finish = partial(self._finish, done, job(), None)
-        except BaseException as failure:
-            finish = partial(self._finish, done, None, failure)
-        return wakeup.schedule(finish)
+    def _report(
+        self, wakeup: Wakeup, done: Done, result: Any, failure: BaseException | None
+    ) -> bool:
+        return wakeup.schedule(partial(self._finish, done, result, failure))
 
     def _finish(self, done: Done, result: Any, failure: BaseException | None) -> None:
         self._unfinished -= 1
@@ -100,10 +83,7 @@ class Threads:
 
     def close(self, *, waits: bool) -> None:
         """Stop the threads, optionally waiting for their jobs. Results are discarded."""
-        for _ in self._threads:
-            self._jobs.put(None)
-        for thread in self._threads if waits else ():
-            thread.join()
+        self._pool.close(waits=waits)
         if self._wakeup is not None:
             self._wakeup.close()
             self._wakeup = None

@@ -13,88 +13,38 @@ import signal
 import sys
 import traceback
 import warnings
-from collections import deque
 from collections.abc import Callable
-from contextlib import suppress
 from functools import cache
 from importlib import import_module
 from random import Random
 from types import BuiltinFunctionType, FunctionType, ModuleType
-from typing import Any, Final, TypeVar
+from typing import Final, TypeVar
 
 from .....node import platforms, runtime
 from .....node.config import Config
 from .....node.core import IS_COMPILED
 from .....node.data.clock import Clock
-from .....node.extensions.work import Done
 from .....node.machine import Machine
+from .....node.platforms import clocks, entropy, threads
 from .....node.runtime.clients.containment import FATAL_BUGS_VARIABLE
-from .....node.runtime.system import real_time
 from .....node.runtime.system.config_files import DiskFiles
 from .....node.runtime.system.log import RedisLog
 from .....node.runtime.system.process_info import SystemProcess
-from .....node.runtime.system.threads import ReaderRegistry, Threads, Wakeup
+from .platforms import clocks as sim_clocks
+from .platforms import entropy as sim_entropy
+from .platforms import threads as sim_threads
 from .system import calls
-from .system.trio_process import patch_trio, run_as_thread
-from .system.world import Killed, caller
+from .system.trio_process import patch_trio
+from .system.world import Killed
 
 T = TypeVar("T")
 
 #: Modules that keep the real system. Simulated nodes have no TLS, extension guard or subprocesses.
-#: The functions of `real_time` are replaced in the modules that import them.
-_UNPATCHED: Final = ("tls", "time_limit", "source_worker", "real_time")
+_UNPATCHED: Final = ("tls", "time_limit", "source_worker", "clocks", "entropy")
 
 
 class IsolatedError(Exception):
     """The function in the child process failed. The message is the child's traceback."""
-
-
-class _SimulatedThreads:
-    """Replaces `Threads`. Each job runs at one random moment, and reports at a later one."""
-
-    def __init__(self, plane: ReaderRegistry, name: str, count: int) -> None:
-        self._plane = plane
-        self._wakeup: Wakeup | None = None
-        self._jobs: deque[tuple[Callable[[], Any], Done]] = deque()
-        self._is_busy = False
-
-    def begin(self, job: Callable[[], Any], done: Done) -> None:
-        self._wakeup = self._wakeup or Wakeup(self._plane)
-        self._jobs.append((job, done))
-        if not self._is_busy:
-            self._schedule_next()
-
-    def _schedule_next(self) -> None:
-        self._is_busy = bool(self._jobs)
-        if self._jobs:
-            caller().later(caller().thread_delay(), self._run_next)
-
-    def _run_next(self) -> None:
-        wakeup = self._wakeup
-        if wakeup is None or not self._jobs:
-            self._is_busy = False
-            return
-        job, done = self._jobs.popleft()
-        result, failure = None, None
-        try:
-            result = run_as_thread(job)
-        except Exception as error:
-            failure = error
-
-        def report() -> None:
-            wakeup.schedule(lambda: done(result, failure))
-            self._schedule_next()
-
-        caller().later(caller().thread_delay(), report)
-
-    def close(self, *, waits: bool) -> None:
-        jobs, self._jobs = self._jobs, deque()
-        for job, _ in jobs if waits else ():
-            with suppress(OSError):  # The real class also discards the results.
-                job()
-        if self._wakeup is not None:
-            self._wakeup.close()
-            self._wakeup = None
 
 
 @cache
@@ -113,12 +63,6 @@ def preload() -> list[ModuleType]:
 
 def _replacement(value: object) -> object:
     """Return what replaces a global variable of a runtime module."""
-    if value is Threads:
-        return _SimulatedThreads
-    if value is real_time.monotonic:
-        return calls.monotonic
-    if value is real_time.monotonic_ns:
-        return calls.monotonic_ns
     for real, simulated in calls.MODULES.items():
         if value is real:
             return simulated
@@ -133,10 +77,10 @@ def _install() -> None:
         names = vars(module)
         names.update({name: _replacement(value) for name, value in names.items()})
         names["open"] = calls.open_for_reading
-        if "PooledRandom" in names:
-            names["PooledRandom"] = lambda: Random(caller().host.rng.getrandbits(64))
         if "group_limit_bytes" in names:
             names["group_limit_bytes"] = lambda: 0
+    for real, simulated in ((clocks, sim_clocks), (entropy, sim_entropy), (threads, sim_threads)):
+        vars(real).update({name: getattr(simulated, name) for name in simulated.__all__})
     if IS_COMPILED:
         import_module("clustrio.node.core.compiled").use_time_source(
             lambda is_unix_time: calls.time_ns() if is_unix_time else calls.monotonic_ns()

@@ -201,25 +201,6 @@ class _TrioSocket(_SocketType):  # type: ignore[misc]
             raise os_error(self._inner.failure)
 
 
-def run_as_thread(job: Callable[[], Any]) -> Any:
-    """Run a job of a background thread, whose slow syncs don't block the main thread."""
-    process = caller()
-    process.is_in_thread = True
-    try:
-        return job()
-    finally:
-        process.is_in_thread = False
-
-
-async def _run_in_thread(function: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
-    await trio.lowlevel.checkpoint_if_cancelled()
-    with trio.CancelScope(shield=True):
-        await trio.sleep(caller().thread_delay())
-        result = run_as_thread(lambda: function(*arguments))
-        await trio.sleep(caller().thread_delay())
-    return result
-
-
 @contextmanager
 def _open_signal_receiver(*numbers: int) -> Iterator[trio.MemoryReceiveChannel[int]]:
     process = caller()
@@ -244,11 +225,10 @@ async def _resolve(host: str, port: int | None, *hints: int, **more: int) -> lis
 
 
 def patch_trio() -> None:
-    """Make trio's scheduling repeatable, and replace its sockets, threads and signals."""
+    """Make trio's scheduling repeatable, and replace its sockets and signals."""
     streams = import_module("trio._highlevel_open_tcp_stream")
     vars(_run).update(_ALLOW_DETERMINISTIC_SCHEDULING=True)
     vars(trio).update(open_signal_receiver=_open_signal_receiver)
-    vars(trio.to_thread).update(run_sync=_run_in_thread)
     vars(trio.socket).update(from_stdlib_socket=_TrioSocket, getaddrinfo=_resolve)
     vars(streams).update(getaddrinfo=_resolve, socket=lambda *_: _TrioSocket(Socket(caller())))
 

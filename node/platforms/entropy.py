@@ -1,12 +1,13 @@
-"""Random numbers from the operating system, fetched in advance to save system calls.
+"""Unpredictable numbers from the operating system.
 
 Node IDs and passwords require unpredictable numbers, and a node has only one generator. SPOP and
-the sampling of keys draw several numbers per command, and a system call for each would be too slow.
+the sampling of keys draw several numbers per command, and a system call for each would be too slow,
+so the generator fetches its numbers in advance.
 """
 
 import os
 import struct
-from random import SystemRandom
+from random import Random, SystemRandom
 from typing import Final
 
 _WORD_BITS: Final = 64
@@ -15,8 +16,10 @@ _UNPACK: Final = struct.Struct(f"{_POOL_WORDS}Q")
 #: The precision of a float in bits.
 _FLOAT_BITS: Final = 53
 
+random_bytes = os.urandom
 
-class PooledRandom(SystemRandom):
+
+class _PooledRandom(SystemRandom):
     """A faster `SystemRandom`. Each word of the pool is used only once, not as a seed."""
 
     def __init__(self) -> None:
@@ -25,7 +28,7 @@ class PooledRandom(SystemRandom):
 
     def _draw(self) -> int:
         if not self._pool:
-            self._pool.extend(_UNPACK.unpack(os.urandom(_UNPACK.size)))
+            self._pool.extend(_UNPACK.unpack(random_bytes(_UNPACK.size)))
         return self._pool.pop()
 
     def random(self) -> float:
@@ -45,3 +48,8 @@ class PooledRandom(SystemRandom):
                 # 2^-32.
                 return low + (self._draw() * width >> _WORD_BITS)
         return super().randrange(start, stop, step)
+
+
+def new_generator() -> Random:
+    """Return a generator whose numbers are suitable for passwords."""
+    return _PooledRandom()

@@ -4,11 +4,11 @@ from collections import Counter
 
 import pytest
 
-from clustrio.node.runtime.system.randomness import PooledRandom
+from clustrio.node.platforms.entropy import new_generator
 
 
 def test_numbers_stay_within_their_bounds_and_reach_them() -> None:
-    rng = PooledRandom()
+    rng = new_generator()
     assert {rng.randrange(3) for _ in range(200)} == {0, 1, 2}
     assert {rng.randrange(-1, 2) for _ in range(200)} == {-1, 0, 1}
     assert {rng.randrange(0, 10, 5) for _ in range(100)} == {0, 5}
@@ -20,7 +20,7 @@ def test_numbers_stay_within_their_bounds_and_reach_them() -> None:
 
 
 def test_numbers_come_up_about_equally_often() -> None:
-    rng = PooledRandom()
+    rng = new_generator()
     counts = Counter(rng.randrange(10) for _ in range(20_000))
     assert len(counts) == 10
     # Six standard deviations: fails once in a hundred million runs.
@@ -30,10 +30,10 @@ def test_numbers_come_up_about_equally_often() -> None:
 @pytest.mark.parametrize("arguments", [(0,), (5, 5), (-3,)])
 def test_an_empty_range_is_refused(arguments: tuple[int, ...]) -> None:
     with pytest.raises(ValueError, match="empty range"):
-        PooledRandom().randrange(*arguments)
+        new_generator().randrange(*arguments)
 
 
 def test_no_word_is_used_twice() -> None:
-    rng, other = PooledRandom(), PooledRandom()
+    rng, other = new_generator(), new_generator()
     drawn = [rng.getrandbits(64) for _ in range(3000)] + [other.getrandbits(64) for _ in range(99)]
     assert len(set(drawn)) == len(drawn)

@@ -1,0 +1,75 @@
+"""Clocks, and sleeping.
+
+The Unix time follows freezegun and time-machine, so that tests can make keys expire. The monotonic
+clocks keep running, because the timers of an embedded server would stop otherwise.
+"""
+
+import sys
+import threading
+import time
+from collections.abc import Callable
+from functools import partial
+from importlib.machinery import BuiltinImporter
+from importlib.util import module_from_spec, spec_from_loader
+from typing import Any, Final
+
+
+def _load_private_time_module() -> Any:
+    """Return a second instance of the `time` module.
+
+    freezegun replaces the functions of `time` in every module that has imported them, and may
+    already be active. It compares by identity, so it leaves the functions of this instance alone.
+    """
+    loader: Any = BuiltinImporter
+    spec: Any = spec_from_loader("time", loader)
+    module = module_from_spec(spec)
+    loader.exec_module(module)
+    return module
+
+
+_unfrozen: Final = _load_private_time_module()
+#: Before Python 3.13, `time.monotonic` advances in steps of 16 ms on Windows.
+_MONOTONIC: Final = "perf_counter" if sys.platform == "win32" else "monotonic"
+
+#: The compiled core's `now_ns` must read the same clock, because their values are compared.
+monotonic: Callable[[], float] = getattr(_unfrozen, _MONOTONIC)
+monotonic_ns: Callable[[], int] = getattr(_unfrozen, f"{_MONOTONIC}_ns")
+
+#: A monotonic clock that also advances while the machine is suspended.
+elapsed_ns: Callable[[], int]
+if sys.platform == "win32":
+    elapsed_ns = monotonic_ns
+else:
+    # macOS has no CLOCK_BOOTTIME, but its CLOCK_MONOTONIC includes the time spent suspended.
+    elapsed_ns = partial(
+        time.clock_gettime_ns, getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+    )
+
+unix_time = time.time
+unix_time_ns = time.time_ns
+sleep = time.sleep
+#: The CPU time of the calling thread, in seconds.
+thread_cpu_time = time.thread_time
+
+
+def format_local_time(pattern: str, unix_time_s: float) -> str:
+    """Format a Unix time in the local time zone, with a pattern for `time.strftime`."""
+    return time.strftime(pattern, time.localtime(unix_time_s))
+
+
+def cpu_clock_of_this_thread() -> Callable[[], float]:
+    """Return a function with which other threads can read this thread's CPU time, in seconds.
+
+    On macOS and Windows, the function returns the CPU time of the whole process instead.
+    """
+    if sys.platform == "win32" or sys.platform == "darwin":
+        return time.process_time
+    clock = time.pthread_getcpuclockid(threading.get_ident())
+
+    def read() -> float:
+        try:
+            return time.clock_gettime(clock)
+        except OSError:
+            return 0.0  # The thread has exited.
+
+    return read

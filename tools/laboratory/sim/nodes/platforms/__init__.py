@@ -1,0 +1,1 @@
+"""The simulated implementation of `node/platforms`, with the same modules and names."""

@@ -1,0 +1,47 @@
+"""Virtual clocks. Each reading costs the calling process a few microseconds."""
+
+import time
+
+from ..system.world import EPOCH_S, Running, caller
+
+__all__ = [
+    "elapsed_ns",
+    "format_local_time",
+    "monotonic",
+    "monotonic_ns",
+    "sleep",
+    "thread_cpu_time",
+    "unix_time",
+    "unix_time_ns",
+]
+
+
+def monotonic() -> float:
+    process = Running.process
+    return process.now() + process.host.uptime_s
+
+
+def monotonic_ns() -> int:
+    process = Running.process
+    return int((process.now() + process.host.uptime_s) * 1e9)
+
+
+elapsed_ns = monotonic_ns
+thread_cpu_time = monotonic
+
+
+def unix_time() -> float:
+    process = Running.process
+    return process.now() + process.host.clock_offset_s + EPOCH_S
+
+
+def unix_time_ns() -> int:
+    return int(unix_time() * 1e9)
+
+
+def sleep(seconds: float) -> None:
+    caller().block(seconds)
+
+
+def format_local_time(pattern: str, unix_time_s: float) -> str:
+    return time.strftime(pattern, time.gmtime(unix_time_s))

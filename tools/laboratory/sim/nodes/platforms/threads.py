@@ -1,0 +1,83 @@
+"""Threads as events. Each job runs at one random moment, and reports at a later one."""
+
+from collections import deque
+from collections.abc import Callable
+from contextlib import suppress
+from threading import Lock
+from typing import Any
+
+import trio
+
+from ......node.platforms.threads import Report
+from ..system.world import caller
+
+__all__ = ["Lock", "Pool", "call_with_heartbeat", "run_in_thread"]
+
+
+def _run_as_thread(job: Callable[[], Any]) -> Any:
+    """Run a job of a background thread, whose slow syncs don't block the main thread."""
+    process = caller()
+    process.is_in_thread = True
+    try:
+        return job()
+    finally:
+        process.is_in_thread = False
+
+
+async def run_in_thread(function: Callable[..., Any], *arguments: Any, **options: Any) -> Any:
+    await trio.lowlevel.checkpoint_if_cancelled()
+    with trio.CancelScope(shield=True):
+        await trio.sleep(caller().thread_delay())
+        result = _run_as_thread(lambda: function(*arguments))
+        await trio.sleep(caller().thread_delay())
+    return result
+
+
+def call_with_heartbeat(
+    job: Callable[[], object], name: str, heartbeat: Callable[[], object], every_s: float
+) -> None:
+    _run_as_thread(job)
+
+
+class Pool:
+    """Runs one job at a time, however many threads are requested."""
+
+    def __init__(self, name: str) -> None:
+        self._jobs: deque[tuple[Callable[[], Any], Report]] = deque()
+        self._is_busy = False
+
+    def grow_to(self, count: int) -> None:
+        pass
+
+    def submit(self, job: Callable[[], Any], report: Report) -> None:
+        self._jobs.append((job, report))
+        if not self._is_busy:
+            self._schedule_next()
+
+    def _schedule_next(self) -> None:
+        self._is_busy = bool(self._jobs)
+        if self._jobs:
+            caller().later(caller().thread_delay(), self._run_next)
+
+    def _run_next(self) -> None:
+        if not self._jobs:
+            self._is_busy = False
+            return
+        job, report = self._jobs.popleft()
+        result, failure = None, None
+        try:
+            result = _run_as_thread(job)
+        except Exception as error:
+            failure = error
+
+        def finish() -> None:
+            report(result, failure)
+            self._schedule_next()
+
+        caller().later(caller().thread_delay(), finish)
+
+    def close(self, *, waits: bool) -> None:
+        jobs, self._jobs = self._jobs, deque()
+        for job, _ in jobs if waits else ():
+            with suppress(OSError):  # The real class also discards the results.
+                job()
