@@ -1,85 +1,125 @@
-"""Files and directories.
+"""Files and directories. The functions raise OSError, like their namesakes in `os`.
 
-Windows differs in four ways. Files are opened in text mode by default. An open file can be renamed
-or deleted only if everyone opened it with `open_descriptor`, and it can't be replaced at all. Locks
-are mandatory. Directories can't be synced.
+Windows differs in several ways:
+
+* An open file can be renamed or deleted only if everyone opened it through this module. Other
+  programs, such as virus scanners, are given a second to close it.
+* Not every file system can replace a file that is open.
+* Files are opened in text mode, and text is in a legacy encoding, unless requested otherwise.
+* Directories can't be locked, or synced reliably.
+* Some names refer to drives, devices or alternate data streams instead of files.
 """
 
 import errno
+import glob
 import os
+import re
+import stat
 import sys
-import threading
-from collections.abc import Iterator
-from contextlib import contextmanager
-from typing import Final
+from contextlib import suppress
+from typing import BinaryIO, Final
+
+StrPath = str | os.PathLike[str]
+
+#: Whether `replace` always works while the replaced file is open.
+CAN_REPLACE_OPEN_FILES: Final[bool] = sys.platform != "win32"
+#: Whether `sync_directory` guarantees that names survive a power failure.
+CAN_SYNC_DIRECTORIES: Final[bool] = sys.platform != "win32"
+#: Whether a backslash separates the parts of a path.
+HAS_BACKSLASH_PATHS: Final[bool] = sys.platform == "win32"
+
+#: Windows ignores trailing dots and spaces, and a device name is reserved with any extension.
+_SPECIAL_ON_WINDOWS: Final = re.compile(
+    r'[\x00-\x1f<>:"/\\|?*]|[. ]\Z'
+    r"|\A(?:con|conin\$|conout\$|prn|aux|nul|(?:com|lpt)[0-9\xb9\xb2\xb3]) *(?:\.|\Z)",
+    re.IGNORECASE,
+)
+
+# --- primitives -----------------------------------------------------------------------------------
+
+close = os.close
+duplicate = os.dup
+read = os.read
+write = os.write
+truncate = os.ftruncate
+link = os.link
+make_directory = os.mkdir
+list_directory = os.listdir
+working_directory = os.getcwd
 
 if sys.platform == "win32":
-    import _winapi
-    import msvcrt
+    from . import _windows_files
 
-    _SHARE_EVERYTHING: Final = 7
-    _NORMAL_FILE: Final = 0x80
-    _CREATE_NEW: Final = 1
-    _CREATION: Final = {os.O_CREAT | os.O_TRUNC: 2, 0: 3, os.O_CREAT: 4, os.O_TRUNC: 5}
-    #: A locked byte can't be read by other processes, so lock one far beyond the end of the file.
-    _LOCKED_OFFSET: Final = 1 << 30
-    _seeking: Final = threading.Lock()
+    open_descriptor = _windows_files.open_descriptor
+    read_at = _windows_files.read_at
+    write_at = _windows_files.write_at
+    replace = _windows_files.replace
+    unlink = _windows_files.unlink
+    enter_directory = _windows_files.enter_directory
+    sync = os.fsync
+    sync_directory = _windows_files.sync_directory
+    try_lock = _windows_files.try_lock
+    unlock = _windows_files.unlock
+    copy_access = _windows_files.copy_access
 
-    def open_descriptor(path: str | os.PathLike[str], flags: int, mode: int = 0o644) -> int:
-        """Open a file like `os.open`, in binary mode. Child processes don't inherit it."""
-        access = _winapi.GENERIC_READ
-        if flags & (os.O_WRONLY | os.O_RDWR):
-            access |= _winapi.GENERIC_WRITE
-        how = _CREATE_NEW if flags & os.O_EXCL else _CREATION[flags & (os.O_CREAT | os.O_TRUNC)]
-        name = os.fspath(path)
-        try:
-            handle = _winapi.CreateFile(name, access, _SHARE_EVERYTHING, 0, how, _NORMAL_FILE, 0)
-        except OSError as failure:
-            raise OSError(failure.errno, os.strerror(failure.errno or 0), name) from None
-        return msvcrt.open_osfhandle(handle, flags & os.O_APPEND | os.O_NOINHERIT)
+    def open_for_reading(path: StrPath) -> BinaryIO:
+        return open(path, "rb", opener=open_descriptor)
 
-    @contextmanager
-    def _positioned(descriptor: int, offset: int) -> Iterator[None]:
-        with _seeking:
-            before = os.lseek(descriptor, 0, os.SEEK_CUR)
-            os.lseek(descriptor, offset, os.SEEK_SET)
-            try:
-                yield
-            finally:
-                os.lseek(descriptor, before, os.SEEK_SET)
+    def open_directory_lock(directory: StrPath) -> int:
+        return open_descriptor(os.path.join(directory, "clustrio.lock"), os.O_RDWR | os.O_CREAT)
 
-    def read_at(descriptor: int, size: int, offset: int, /) -> bytes:
-        """Read at an offset, without changing the position of the file."""
-        with _positioned(descriptor, offset):
-            return os.read(descriptor, size)
+    def is_file_name(name: str) -> bool:
+        return is_windows_file_name(name)
 
-    def write_at(descriptor: int, data: bytes | memoryview, offset: int, /) -> int:
-        """Write at an offset, without changing the position of the file."""
-        with _positioned(descriptor, offset):
-            return os.write(descriptor, data)
+    def is_own(path: StrPath) -> bool:
+        return True
 
-    def try_lock(descriptor: int) -> None:
-        """Lock a file until it is closed. Raise BlockingIOError if it is already locked."""
-        try:
-            with _positioned(descriptor, _LOCKED_OFFSET):
-                msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
-        except PermissionError:
-            raise BlockingIOError(errno.EAGAIN, "the file is locked") from None
+    def user_suffix() -> str:
+        return ""
 
-    def unlock(descriptor: int) -> None:
-        """Release the lock that `try_lock` acquired."""
-        with _positioned(descriptor, _LOCKED_OFFSET):
-            msvcrt.locking(descriptor, msvcrt.LK_UNLCK, 1)
+    def maybe_exposure(path: StrPath, descriptor: int) -> str | None:
+        return None
 
 else:
     import fcntl
 
     read_at = os.pread
     write_at = os.pwrite
+    #: Rename a file atomically, replacing any existing file.
+    replace = os.rename
+    #: Delete a file. Its name can be reused immediately, even if the file is still open.
+    unlink = os.unlink
+    enter_directory = os.chdir
 
-    def open_descriptor(path: str | os.PathLike[str], flags: int, mode: int = 0o644) -> int:
+    def _sync_through_drive_cache(descriptor: int, /) -> None:
+        """Sync a file on macOS, where fsync leaves the data in the drive's cache."""
+        try:
+            fcntl.fcntl(descriptor, getattr(fcntl, "F_FULLFSYNC"))  # noqa: B009
+        except OSError as failure:
+            # Network file systems don't have this operation. Any other error must be reported,
+            # because a second attempt could succeed although the data is lost.
+            if failure.errno not in (errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY):
+                raise
+            os.fsync(descriptor)
+
+    #: Wait until a file's data would survive a power failure.
+    sync = _sync_through_drive_cache if hasattr(fcntl, "F_FULLFSYNC") else os.fsync
+
+    def open_descriptor(path: StrPath, flags: int, mode: int = 0o644) -> int:
         """Open a file like `os.open`, in binary mode. Child processes don't inherit it."""
         return os.open(path, flags, mode)
+
+    def open_for_reading(path: StrPath) -> BinaryIO:
+        """Open a binary file without preventing others from renaming or deleting it."""
+        return open(path, "rb")
+
+    def sync_directory(path: StrPath) -> None:
+        """Wait until a directory's entries are on disk. An empty path is the working directory."""
+        descriptor = open_descriptor(path or ".", os.O_RDONLY)
+        try:
+            sync(descriptor)
+        finally:
+            close(descriptor)
 
     def try_lock(descriptor: int) -> None:
         """Lock a file until it is closed. Raise BlockingIOError if it is already locked."""
@@ -88,3 +128,113 @@ else:
     def unlock(descriptor: int) -> None:
         """Release the lock that `try_lock` acquired."""
         fcntl.flock(descriptor, fcntl.LOCK_UN)
+
+    def open_directory_lock(directory: StrPath) -> int:
+        """Return a descriptor that stands for a directory in `try_lock`. This may create a file."""
+        return open_descriptor(directory, os.O_RDONLY)
+
+    def copy_access(source: StrPath, descriptor: int) -> None:
+        """Give an open file the permissions and, if possible, the owner of `source`."""
+        status = os.stat(source)
+        with suppress(PermissionError):
+            os.fchown(descriptor, status.st_uid, status.st_gid)
+        os.fchmod(descriptor, stat.S_IMODE(status.st_mode))
+
+    def is_file_name(name: str) -> bool:
+        """Return whether `name` is a single part of a path, with no special meaning on Windows."""
+        return "/" not in name and "\0" not in name
+
+    def is_own(path: StrPath) -> bool:
+        """Return whether a file belongs to the current user. Windows doesn't check this."""
+        return os.stat(path).st_uid == os.getuid()
+
+    def user_suffix() -> str:
+        """Return a suffix that keeps users apart in the temporary directory, if they share it."""
+        return f"-{os.getuid()}"
+
+    def maybe_exposure(path: StrPath, descriptor: int) -> str | None:
+        """Describe how other users could modify an open file, if so. Windows doesn't check this."""
+        parent = os.path.dirname(path) or "."
+        for place, each in ((path, os.fstat(descriptor)), (parent, os.stat(parent))):
+            if each.st_uid not in (0, os.geteuid()):
+                return f"{place} belongs to another user"
+            # Allow per-user groups, which on many systems have the same ID as the user.
+            by_group = each.st_mode & stat.S_IWGRP and each.st_gid != each.st_uid
+            by_all = each.st_mode & stat.S_IWOTH and not each.st_mode & stat.S_ISVTX
+            if by_group or by_all:
+                return f"other users can modify {place}: run `chmod go-w {place}`"
+        return None
+
+
+def exists(path: StrPath) -> bool:
+    return os.path.exists(path)
+
+
+def size_of(path: StrPath) -> int:
+    """Return the size of a file in bytes."""
+    return os.stat(path).st_size
+
+
+def size_of_open(descriptor: int) -> int:
+    """Return the size of an open file in bytes."""
+    return os.fstat(descriptor).st_size
+
+
+def absolute_path(path: str) -> str:
+    """Resolve a path against the working directory."""
+    return os.path.abspath(path)
+
+
+def matching_paths(pattern: str) -> list[str]:
+    """Return the paths that match a shell pattern, sorted."""
+    return sorted(glob.glob(pattern))
+
+
+# --- helpers that only use the primitives ---------------------------------------------------------
+
+
+def is_windows_file_name(name: str) -> bool:
+    """Return whether Windows takes `name` for an ordinary file in the current directory."""
+    return _SPECIAL_ON_WINDOWS.search(name) is None
+
+
+def read_bytes(path: StrPath) -> bytes:
+    """Return the contents of a file."""
+    with open_for_reading(path) as file:
+        return file.read()
+
+
+def read_text(path: StrPath) -> str:
+    """Return the contents of a UTF-8 file, with Unix line endings and without a byte order mark."""
+    return read_bytes(path).decode("utf-8-sig").replace("\r\n", "\n")
+
+
+def write_bytes(path: StrPath, data: bytes, *, append: bool = False, mode: int = 0o666) -> None:
+    """Write or append to a file, which is created if necessary."""
+    flags = os.O_WRONLY | os.O_CREAT | (os.O_APPEND if append else os.O_TRUNC)
+    descriptor = open_descriptor(path, flags, mode)
+    try:
+        rest = memoryview(data)
+        while rest:
+            rest = rest[write(descriptor, rest) :]
+    finally:
+        close(descriptor)
+
+
+def write_atomically(path: StrPath, data: bytes, *, mode: int = 0o666) -> None:
+    """Replace a file, so that readers see either version in full. The file isn't synced."""
+    temporary = f"{os.fspath(path)}.tmp-{os.getpid()}"
+    try:
+        write_bytes(temporary, data, mode=mode)
+        replace(temporary, path)
+    except OSError:
+        with suppress(OSError):
+            unlink(temporary)
+        raise
+
+
+def make_private_directory(path: StrPath) -> None:
+    """Create a directory for this user only. Raise PermissionError if it is another user's."""
+    os.makedirs(path, 0o700, exist_ok=True)
+    if not is_own(path):
+        raise PermissionError(errno.EPERM, "the directory belongs to another user", os.fspath(path))

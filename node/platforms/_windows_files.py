@@ -1,0 +1,230 @@
+"""The Windows versions of the functions in `files.py` that need the Win32 API."""
+
+import sys
+
+if sys.platform == "win32":
+    import ctypes
+    import errno
+    import msvcrt
+    import os
+    import struct
+    import threading
+    import time
+    from collections.abc import Callable, Iterator
+    from contextlib import contextmanager, suppress
+    from ctypes import wintypes
+    from functools import cache
+    from typing import Any, Final, TypeVar
+
+    T = TypeVar("T")
+    StrPath = str | os.PathLike[str]
+
+    _READ: Final = 0x8000_0000
+    _WRITE: Final = 0x4000_0000
+    _DELETE: Final = 0x1_0000
+    _WRITE_ACL: Final = 0x4_0000
+    _SHARE_EVERYTHING: Final = 7
+    _CREATE_NEW: Final = 1
+    _OPEN_EXISTING: Final = 3
+    _CREATION: Final = {os.O_CREAT | os.O_TRUNC: 2, 0: 3, os.O_CREAT: 4, os.O_TRUNC: 5}
+    _NORMAL_FILE: Final = 0x80
+    _MAY_BE_DIRECTORY: Final = 0x200_0000
+    _INVALID_HANDLE: Final = wintypes.HANDLE(-1).value
+    _ACL_ONLY: Final = 4
+    #: Full access for the system, administrators and the owner, and nothing inherited.
+    _PRIVATE_ACL: Final = "D:P(A;;FA;;;SY)(A;;FA;;;BA)(A;;FA;;;OW)"
+    #: An ACL is at most 64 KB.
+    _SECURITY_BYTES_MAX: Final = 65 * 1024
+    #: FileRenameInfoEx, and its flags for replacing a file even if it is open.
+    _RENAME_REQUEST: Final = 22
+    _REPLACE_OPEN_FILE: Final = 3
+    _ACCESS_DENIED: Final = 5
+    _SHARING_VIOLATION: Final = 32
+    #: How long to wait for another program, such as a virus scanner, to close a file.
+    _PATIENCE_S: Final = 1.0
+    #: A locked byte can't be read by other processes, so lock one far beyond the end of the file.
+    _LOCKED_OFFSET: Final = 1 << 30
+    _seeking: Final = threading.Lock()
+
+    class _SecurityAttributes(ctypes.Structure):
+        _fields_ = (
+            ("size", wintypes.DWORD),
+            ("descriptor", wintypes.LPVOID),
+            ("is_inherited", wintypes.BOOL),
+        )
+
+    def _function(library: str, name: str, result: type, *arguments: type) -> Callable[..., Any]:
+        prototype = ctypes.WINFUNCTYPE(result, *arguments, use_last_error=True)
+        function: Callable[..., Any] = prototype((name, ctypes.WinDLL(library)))
+        return function
+
+    _HANDLE, _NUMBER, _FLAG = wintypes.HANDLE, wintypes.DWORD, wintypes.BOOL
+    _TEXT, _POINTER = wintypes.LPCWSTR, wintypes.LPVOID
+    # `_winapi.CreateFile` garbles non-ASCII names in older versions of Python.
+    _create_file: Final = _function(
+        "kernel32",
+        "CreateFileW",
+        _HANDLE,
+        *(_TEXT, _NUMBER, _NUMBER, _POINTER, _NUMBER, _NUMBER, _HANDLE),
+    )
+    _reopen: Final = _function(
+        "kernel32", "ReOpenFile", _HANDLE, _HANDLE, _NUMBER, _NUMBER, _NUMBER
+    )
+    _close_handle: Final = _function("kernel32", "CloseHandle", _FLAG, _HANDLE)
+    _flush: Final = _function("kernel32", "FlushFileBuffers", _FLAG, _HANDLE)
+    _change_file: Final = _function(
+        "kernel32", "SetFileInformationByHandle", _FLAG, _HANDLE, _NUMBER, _POINTER, _NUMBER
+    )
+    _parse_security: Final = _function(
+        "advapi32",
+        "ConvertStringSecurityDescriptorToSecurityDescriptorW",
+        _FLAG,
+        *(_TEXT, _NUMBER, _POINTER, _POINTER),
+    )
+    _get_security: Final = _function(
+        "advapi32", "GetFileSecurityW", _FLAG, _TEXT, _NUMBER, _POINTER, _NUMBER, _POINTER
+    )
+    _set_security: Final = _function(
+        "advapi32", "SetKernelObjectSecurity", _FLAG, _HANDLE, _NUMBER, _POINTER
+    )
+
+    def _last_error() -> OSError:
+        return ctypes.WinError(ctypes.get_last_error())
+
+    def _patiently(action: Callable[[], T], path: StrPath, *busy_codes: int) -> T:
+        """Call `action`, retrying while the file is in use. Errors get the usual POSIX texts."""
+        waited_s, pause_s = 0.0, 0.001
+        while True:
+            try:
+                return action()
+            except OSError as failure:
+                code, number = failure.winerror, failure.errno or errno.EIO
+            if code == _ACCESS_DENIED and os.path.isdir(path):
+                number = errno.EISDIR
+            elif code in busy_codes and waited_s < _PATIENCE_S:
+                time.sleep(pause_s)
+                waited_s, pause_s = waited_s + pause_s, min(2 * pause_s, 0.05)
+                continue
+            is_in_use = code == _SHARING_VIOLATION
+            text = "The file is in use by another program" if is_in_use else os.strerror(number)
+            raise OSError(number, text, os.fspath(path))
+
+    @cache
+    def _private_attributes() -> _SecurityAttributes:
+        security = wintypes.LPVOID()
+        if not _parse_security(_PRIVATE_ACL, 1, ctypes.byref(security), None):
+            raise _last_error()
+        return _SecurityAttributes(ctypes.sizeof(_SecurityAttributes), security, False)
+
+    def _open_handle(path: StrPath, access: int, how: int, kind: int, security: Any = None) -> int:
+        name = os.fspath(path)
+        if "\0" in name:
+            raise ValueError("embedded null byte")
+        handle: int = _create_file(name, access, _SHARE_EVERYTHING, security, how, kind, None)
+        if handle == _INVALID_HANDLE:
+            raise _last_error()
+        return handle
+
+    @contextmanager
+    def _closing(handle: int) -> Iterator[int]:
+        try:
+            yield handle
+        finally:
+            _close_handle(handle)
+
+    def open_descriptor(path: StrPath, flags: int, mode: int = 0o644) -> int:
+        access = _WRITE if flags & os.O_WRONLY else _READ | _WRITE if flags & os.O_RDWR else _READ
+        # fstat needs to read the attributes, which write access doesn't include.
+        access |= 0x80
+        how = _CREATE_NEW if flags & os.O_EXCL else _CREATION[flags & (os.O_CREAT | os.O_TRUNC)]
+        security = None if mode & 0o077 else ctypes.byref(_private_attributes())
+        handle = _patiently(
+            lambda: _open_handle(path, access, how, _NORMAL_FILE, security),
+            path,
+            _SHARING_VIOLATION,
+        )
+        try:
+            return msvcrt.open_osfhandle(handle, flags & os.O_APPEND | os.O_NOINHERIT)
+        except OSError:
+            _close_handle(handle)
+            raise
+
+    @contextmanager
+    def _positioned(descriptor: int, offset: int) -> Iterator[None]:
+        with _seeking:
+            before = os.lseek(descriptor, 0, os.SEEK_CUR)
+            os.lseek(descriptor, offset, os.SEEK_SET)
+            try:
+                yield
+            finally:
+                os.lseek(descriptor, before, os.SEEK_SET)
+
+    def read_at(descriptor: int, size: int, offset: int, /) -> bytes:
+        with _positioned(descriptor, offset):
+            return os.read(descriptor, size)
+
+    def write_at(descriptor: int, data: bytes | memoryview, offset: int, /) -> int:
+        with _positioned(descriptor, offset):
+            return os.write(descriptor, data)
+
+    def try_lock(descriptor: int) -> None:
+        try:
+            with _positioned(descriptor, _LOCKED_OFFSET):
+                msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
+        except PermissionError:
+            raise BlockingIOError(errno.EAGAIN, "the file is locked") from None
+
+    def unlock(descriptor: int) -> None:
+        with _positioned(descriptor, _LOCKED_OFFSET):
+            msvcrt.locking(descriptor, msvcrt.LK_UNLCK, 1)
+
+    def sync_directory(path: StrPath) -> None:
+        # This works on NTFS in practice, but it isn't documented, so a failure isn't an error.
+        with suppress(OSError):
+            handle = _open_handle(path or ".", _WRITE, _OPEN_EXISTING, _MAY_BE_DIRECTORY)
+            with _closing(handle):
+                _flush(handle)
+
+    def _replace_open_file(old: StrPath, new: StrPath) -> bool:
+        """Try to rename over an open file, which only NTFS on Windows 10 and later can do."""
+        name = os.path.abspath(new).encode("utf-16-le", "surrogatepass")
+        request = struct.pack("IPI", _REPLACE_OPEN_FILE, 0, len(name)) + name + bytes(4)
+        with _closing(_open_handle(old, _DELETE, _OPEN_EXISTING, _MAY_BE_DIRECTORY)) as handle:
+            return bool(_change_file(handle, _RENAME_REQUEST, request, len(request)))
+
+    def replace(old: StrPath, new: StrPath, /) -> None:
+        def attempt() -> None:
+            try:
+                os.replace(old, new)
+            except PermissionError as failure:
+                if failure.winerror != _ACCESS_DENIED or not _replace_open_file(old, new):
+                    raise
+
+        _patiently(attempt, new, _ACCESS_DENIED, _SHARING_VIOLATION)
+
+    def unlink(path: StrPath, /) -> None:
+        if os.path.isdir(path) and not os.path.islink(path):
+            raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), os.fspath(path))
+        # On some file systems, a deleted file keeps its name until it is closed. Free the name
+        # first, so that a new file can have it immediately.
+        doomed = os.path.join(os.path.dirname(path), f"deleted-{os.urandom(6).hex()}")
+        _patiently(lambda: os.rename(path, doomed), path, _SHARING_VIOLATION)
+        try:
+            _patiently(lambda: os.unlink(doomed), path, _SHARING_VIOLATION)
+        except OSError:
+            os.rename(doomed, path)
+            raise
+
+    def enter_directory(path: StrPath, /) -> None:
+        _patiently(lambda: os.chdir(path), path)
+
+    def copy_access(source: StrPath, descriptor: int) -> None:
+        # Failures are expected on file systems without ACLs, and leave the permissions unchanged.
+        security = ctypes.create_string_buffer(_SECURITY_BYTES_MAX)
+        needed = ctypes.byref(wintypes.DWORD())
+        if not _get_security(os.fspath(source), _ACL_ONLY, security, len(security), needed):
+            return
+        handle = _reopen(msvcrt.get_osfhandle(descriptor), _WRITE_ACL, _SHARE_EVERYTHING, 0)
+        if handle != _INVALID_HANDLE:
+            with _closing(handle):
+                _set_security(handle, _ACL_ONLY, security)
