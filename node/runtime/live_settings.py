@@ -4,13 +4,12 @@ Each hook either applies the new value or returns an error message. On error, th
 restores the old value and calls the hook again.
 """
 
-import resource
-import socket
 from collections.abc import Callable
 from typing import Final
 
 from ..config.syntax import bytes_from
 from ..machine import Machine
+from ..platforms import polling, sockets
 from .clients.dataplane import DataPlane
 from .clients.listeners import HTTP_CONNECTIONS_MAX, CannotListenError, open_tcp_listeners
 from .cluster.bus import UNIDENTIFIED_LINKS_MAX
@@ -52,8 +51,8 @@ class LiveSettings:
         self,
         plane: DataPlane,
         log: RedisLog,
-        listeners: list[socket.socket],
-        admit: Callable[[socket.socket], str | None],
+        listeners: list[sockets.Socket],
+        admit: Callable[[sockets.Socket], str | None],
     ) -> None:
         self._plane = plane
         self._log = log
@@ -91,7 +90,7 @@ class LiveSettings:
         if wanted == self._bound:
             return True
         # The old sockets are closed first, because a new one may use the same address.
-        for listener in [each for each in self._listeners if each.family != socket.AF_UNIX]:
+        for listener in [each for each in self._listeners if not sockets.is_unix(each)]:
             self._plane.stop_listening(listener)
             self._listeners.remove(listener)
             listener.close()
@@ -137,7 +136,8 @@ def possible_clients(wanted: int, reserved: int) -> int:
 
     If there are very few descriptors, clients get a quarter of them.
     """
-    ceiling = _raise_limit(wanted + reserved)
+    wanted = min(wanted, polling.SOCKETS_MAX - RESERVED_DESCRIPTORS)
+    ceiling = sockets.raise_descriptor_limit(wanted + reserved)
     return min(wanted, max(1, ceiling // 4, ceiling - reserved))
 
 
@@ -145,21 +145,8 @@ def possible_unidentified_links(machine: Machine) -> int:
     """Return how many unidentified bus links fit in the remaining descriptors."""
     assert machine.cluster is not None
     wanted = machine.config.maxclients + reserved_descriptors(machine)
-    left = UNIDENTIFIED_LINKS_MAX - (wanted - _raise_limit(wanted))
+    left = UNIDENTIFIED_LINKS_MAX - (wanted - sockets.raise_descriptor_limit(wanted))
     # A member's link starts out unidentified, and already has a descriptor reserved.
     return min(
         UNIDENTIFIED_LINKS_MAX, max(left, _STRANGERS_MIN, len(machine.cluster.core.state.nodes))
     )
-
-
-def _raise_limit(descriptors: int) -> int:
-    """Try to raise the limit to `descriptors`, and return how many are available."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft == resource.RLIM_INFINITY or soft >= descriptors:
-        return descriptors
-    ceiling = descriptors if hard == resource.RLIM_INFINITY else min(descriptors, hard)
-    try:
-        resource.setrlimit(resource.RLIMIT_NOFILE, (ceiling, hard))
-    except (OSError, ValueError):
-        return soft
-    return ceiling

@@ -2,8 +2,6 @@
 
 import contextlib
 import os
-import signal
-import socket
 from functools import partial
 from typing import TYPE_CHECKING, Final, NoReturn
 
@@ -22,7 +20,7 @@ from ..errors import CommandError
 from ..extensions.running import THREAD_STATE
 from ..extensions.work import Workers
 from ..machine import Machine
-from ..platforms import clocks, entropy
+from ..platforms import UnsupportedError, clocks, entropy, signals, sockets
 from ..replication.shutdown import Shutdown, ShutdownOptions
 from ..sources.declaring import DECLARED
 from ..version import REDIS_VERSION
@@ -61,7 +59,6 @@ from .system.log import RedisLog
 from .system.memory import MemoryWatch
 from .system.nodes_file import NodesFile, NodesFileError
 from .system.position_file import PositionFile
-from .system.process import handling_interrupts
 from .system.process_info import SystemProcess
 from .system.reloading import Reloader
 
@@ -125,9 +122,9 @@ class Server:
         process.connect(self.plane.serve_while_busy, self.request_stop)
         self.persistence = ServerPersistence(self.machine, self.plane, log, disk)
         self.bus: Bus | None = None
-        self._bus_listeners: list[socket.socket] = []
-        self.listeners: list[socket.socket] = []
-        self._unix_listener: socket.socket | None = None
+        self._bus_listeners: list[sockets.Socket] = []
+        self.listeners: list[sockets.Socket] = []
+        self._unix_listener: sockets.Socket | None = None
         self._stop = trio.Event()
         self._signals_seen = 0
         self.exit_code = 0
@@ -200,7 +197,7 @@ class Server:
             from .cluster import planning
 
             planning.check_bus_is_closed(self.config)
-            self.config.host_name = socket.gethostname()
+            self.config.host_name = sockets.host_name()
         nodes_file = NodesFile(self.config.cluster_config_file, self.persistence.disk)
         try:
             stored = nodes_file.load()
@@ -268,7 +265,7 @@ class Server:
             is_elsewhere=routing.is_elsewhere,
         )
 
-    def admit(self, client: socket.socket) -> str | None:
+    def admit(self, client: sockets.Socket) -> str | None:
         """Return the error with which to reject a client, or None to accept it."""
         if len(self.machine.clients.sessions) >= self._limit_for(client):
             return "-ERR max number of clients reached\r\n"
@@ -276,7 +273,7 @@ class Server:
             return _DENIED
         return None
 
-    def _limit_for(self, client: socket.socket) -> int:
+    def _limit_for(self, client: sockets.Socket) -> int:
         """Return `maxclients`, minus connections reserved for the members of a durable shard.
 
         One connection is reserved for each other member, because a primary can't commit anything if
@@ -394,15 +391,15 @@ class Server:
             os.unlink(path)
 
     async def _watch_signals(self) -> None:
-        with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as arrivals:
+        with signals.open_stop_receiver() as arrivals:
             async for number in arrivals:
                 self._signals_seen += 1
-                if self._signals_seen > 1 and number == signal.SIGINT:
+                if self._signals_seen > 1 and signals.is_interrupt(number):
                     self._end_at_once()
                 self._shut_down_on_signal(number)
 
     def _shut_down_on_signal(self, number: int) -> None:
-        name = "SIGTERM" if number == signal.SIGTERM else "SIGINT"
+        name = "SIGINT" if signals.is_interrupt(number) else "SIGTERM"
         self.log.warning(f"Received {name} scheduling shutdown...")
         self.log.warning("User requested shutdown...")
         config = self.config
@@ -410,7 +407,7 @@ class Server:
         save = True if "save" in ways else False if "nosave" in ways else None
         try:
             # Let Ctrl-C interrupt the final snapshot, which can take a long time.
-            with handling_interrupts(self._end_at_once):
+            with signals.handling_interrupts(self._end_at_once):
                 self.machine.parts[Shutdown].begin(
                     ShutdownOptions(
                         save, "force" in ways, "now" in ways, "safe" in ways, "failover" in ways
@@ -498,15 +495,10 @@ async def until_tick(interval_s: float) -> None:
 
 def notify_supervisor(config: Config, log: RedisLog, state: str) -> None:
     """Report the state to systemd, if it supervises this process."""
-    address = os.environ.get("NOTIFY_SOCKET")
-    if config.supervised not in ("systemd", "auto") or not address:
-        return
-    if address.startswith("@"):
-        address = "\0" + address[1:]
-    with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as messenger:
+    if config.supervised in ("systemd", "auto"):
         try:
-            messenger.sendto(state.encode(), address)
-        except OSError as failure:
+            sockets.notify_systemd(state)
+        except (OSError, UnsupportedError) as failure:
             log.warning(f"Cannot notify systemd: {failure}")
 
 

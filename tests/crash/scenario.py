@@ -44,6 +44,9 @@ class Plane:
     def add_reader(self, descriptor: int, on_readable: Callable[[], None]) -> None:
         self._readers[descriptor] = on_readable
 
+    def remove_reader(self, descriptor: int) -> None:
+        del self._readers[descriptor]
+
     def hold(self, guard: ReplyGuard | None) -> None:
         self._guard, self._safe = guard, 0
 

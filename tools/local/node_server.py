@@ -225,7 +225,7 @@ class NodeServer(Server):
 
         if self.plane.on_connection is None:
             self.plane.on_connection = divert
-            for connection in self.plane.connections.values():
+            for connection in list(self.plane.connections.values()):
                 divert(connection)
 
     def command_names(self) -> list[str]:

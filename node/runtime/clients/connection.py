@@ -1,12 +1,12 @@
 """A client's socket, with its output queue and adaptive read size."""
 
-import socket
 from collections import deque
 from contextlib import suppress
 from typing import Final, Protocol
 
 from ...dispatch.session import Session
 from ...machine import Machine
+from ...platforms import sockets
 from .listeners import plain_ip
 
 #: Python allocates objects up to this size from its own pools, and larger ones with malloc.
@@ -56,13 +56,13 @@ class Connection:
     )
 
     def __init__(
-        self, client: socket.socket, machine: Machine, service: Service | None = None
+        self, client: sockets.Socket, machine: Machine, service: Service | None = None
     ) -> None:
         self.socket = client
         self.descriptor = client.fileno()
         self.service = service or machine
         #: Whether the core may read and write the descriptor directly. False with TLS, for example.
-        self.is_plain = type(client) is socket.socket
+        self.is_plain = sockets.is_plain(client)
         self.receive = client.recv
         self.send = client.send
         #: Output that the kernel has not accepted yet.
@@ -129,7 +129,7 @@ class Connection:
                 self.unsent[0] = memoryview(data)[sent:]
 
 
-def address_of(client: socket.socket, *, remote: bool) -> str:
+def address_of(client: sockets.Socket, *, remote: bool) -> str:
     """Return the address as in CLIENT LIST: `ip:port`, `[ip6]:port` or `path:0`."""
     try:
         name = client.getpeername() if remote else client.getsockname()

@@ -18,10 +18,6 @@ by one, each would wake a client that had just gone to sleep, which costs more t
 pass. Only large replies may be sent earlier; see `_send_early` in `core/loop/loop.pxi`.
 """
 
-import os
-import signal
-import socket
-import sys
 from collections import deque
 from collections.abc import Callable
 from typing import Final
@@ -45,13 +41,13 @@ from ...features.client_eviction import ClientEviction
 from ...features.output_limits import OutputLimits
 from ...features.pending_logins import PendingLogins
 from ...machine import Machine
-from ...platforms import clocks
+from ...platforms import clocks, polling, signals, sockets
+from ...platforms.polling import BROKEN, READABLE, WRITABLE
 from ..system.clock import set_clock
 from ..system.threads import Wakeup
 from .connection import Connection, Service
 from .containment import ESSENTIAL
 from .listeners import Acceptor
-from .poller import BROKEN, READABLE, WRITABLE, SystemPoller
 from .scheduler import Scheduler
 
 #: With fewer ready clients, waking another thread costs more than it saves.
@@ -69,9 +65,9 @@ class DataPlane(DataPlaneBase):
         self._output_limits = machine.parts[OutputLimits]
         self._client_eviction = machine.parts[ClientEviction]
         self._logins = machine.parts[PendingLogins]
-        self.poller = SystemPoller()
+        self.poller = polling.Poller()
         self.poll = self.poller.poll
-        self.epoll = self.poller.fileno() if sys.platform == "linux" else -1
+        self.epoll = self.poller.epoll
         self.connections: dict[int, Connection] = {}
         #: The sessions, indexed by file descriptor. The core uses this list to read most requests
         #: and send most replies without calling Python.
@@ -116,9 +112,9 @@ class DataPlane(DataPlaneBase):
 
     def listen(
         self,
-        listener: socket.socket,
-        admit: Callable[[socket.socket], str | None],
-        add: Callable[[socket.socket], object] | None = None,
+        listener: sockets.Socket,
+        admit: Callable[[sockets.Socket], str | None],
+        add: Callable[[sockets.Socket], object] | None = None,
     ) -> None:
         """Accept clients from a listening socket.
 
@@ -142,7 +138,7 @@ class DataPlane(DataPlaneBase):
         while self._paused_listeners:
             self.poller.watch(self._paused_listeners.pop(), writable=False)
 
-    def stop_listening(self, listener: socket.socket) -> None:
+    def stop_listening(self, listener: sockets.Socket) -> None:
         """Stop accepting clients from this socket; the caller closes it."""
         self.remove_reader(listener.fileno())
 
@@ -165,38 +161,45 @@ class DataPlane(DataPlaneBase):
         """Whether other clients are being served from within a long-running command."""
         return self._busy is not None
 
-    def add(self, client: socket.socket, service: Service | None = None) -> Session:
+    def add(self, client: sockets.Socket, service: Service | None = None) -> Session:
         """Start serving a connected client, using RESP unless `service` is given."""
         client.setblocking(False)
         connection = Connection(client, self.machine, service)
-        self.connections[connection.descriptor] = connection
-        missing = connection.descriptor + 1 - len(self._sessions)
-        self._sessions += [None] * missing
-        self._sessions[connection.descriptor] = connection.session
-        self.poller.watch(connection.descriptor, writable=False)
+        self._register(connection)
         if service is None:
             self._logins.add(connection.session)
         if self.on_connection is not None:
             self.on_connection(connection)
         return connection.session
 
-    def divert(self, connection: Connection) -> tuple[socket.socket, socket.socket]:
+    def _register(self, connection: Connection) -> None:
+        self.connections[connection.descriptor] = connection
+        missing = connection.descriptor + 1 - len(self._sessions)
+        self._sessions += [None] * missing
+        self._sessions[connection.descriptor] = connection.session
+        if not connection.is_broken:
+            self.poller.watch(connection.descriptor, writable=False)
+
+    def _unregister(self, connection: Connection) -> None:
+        self._loop.pause()
+        if not connection.is_broken:
+            self.poller.forget(connection.descriptor)
+        del self.connections[connection.descriptor]
+        self._sessions[connection.descriptor] = None
+
+    def divert(self, connection: Connection) -> tuple[sockets.Socket, sockets.Socket]:
         """Cut a connection in two, so that the caller can forward its data.
 
         Returns the socket that leads to the client, and the socket that leads to this node. The
-        session keeps its descriptor and its address.
+        session keeps its address, but gets a new descriptor.
         """
-        descriptor = connection.descriptor
-        own, to_node = socket.socketpair()
-        with own:
-            to_client = socket.socket(fileno=os.dup(descriptor))
-            own.setblocking(False)
-            self._loop.pause()
-            self.poller.forget(descriptor)
-            os.dup2(own.fileno(), descriptor, inheritable=False)
-        self.poller.watch(descriptor, writable=False)
-        self._watch(connection, writable=bool(connection.unsent or connection.session.has_more))
-        return to_client, to_node
+        self._unregister(connection)
+        try:
+            return sockets.divert(connection.socket)
+        finally:
+            connection.descriptor = connection.session.descriptor = connection.socket.fileno()
+            self._register(connection)
+            self._watch(connection, writable=bool(connection.unsent or connection.session.has_more))
 
     def use_threads(self, count: int, enough: int = _SHARED_CLIENTS_MIN) -> None:
         """Set the number of threads (`io-threads`), including the main thread.
@@ -206,11 +209,8 @@ class DataPlane(DataPlaneBase):
         """
         # New threads inherit the signal mask. Block all signals for them, so that signals are
         # delivered to the main thread and wake it up.
-        before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
-        try:
+        with signals.all_blocked():
             self._loop.use_threads(count - 1, enough)
-        finally:
-            signal.pthread_sigmask(signal.SIG_SETMASK, before)
         started = 1 + len(self._loop.thread_uses)
         if started < count:
             core = "" if IS_COMPILED else ": additional threads require the compiled core"
@@ -238,7 +238,7 @@ class DataPlane(DataPlaneBase):
         scheduler = self.scheduler
         while True:
             self._ensure_next_pass()
-            await trio.lowlevel.wait_readable(self.poller.fileno())
+            await self.poller.wait()
             scheduler.start_slice()
             while self.serve_until(scheduler.slice_ends_ns):
                 if clocks.monotonic_ns() < scheduler.slice_ends_ns:
@@ -687,11 +687,7 @@ class DataPlane(DataPlaneBase):
         if connection.closed:
             return
         connection.closed = True
-        self._loop.pause()
-        if not connection.is_broken:
-            self.poller.forget(connection.descriptor)
-        del self.connections[connection.descriptor]
-        self._sessions[connection.descriptor] = None
+        self._unregister(connection)
         session = connection.session
         session.is_direct = False
         session.transport = None
@@ -703,6 +699,7 @@ class DataPlane(DataPlaneBase):
         self._loop.use_threads(0, 0)
         for connection in list(self.connections.values()):
             self.close(connection)
+        self._readers.clear()
         self.poller.close()
 
     # --- held replies ----------------------------------------------------------------------------

@@ -9,21 +9,17 @@ This relies on trio's internals and on epoll. `DataPlane.run` serves the clients
 available, and whenever other tasks are busy.
 """
 
-import select
-import sys
 from random import random
 from typing import Any
 
 import trio
 
-from ...platforms import clocks
+from ...platforms import clocks, polling
 from .dataplane import DataPlane
 
 
 def _runner_of_trio() -> Any:
     """Return trio's internal runner, or None if it doesn't have the expected attributes."""
-    if sys.platform != "linux":
-        return None
     # Trio has no public API for its poller, and collecting its public statistics takes as long as
     # serving a request.
     try:
@@ -46,7 +42,7 @@ class IdleClock(trio.abc.Clock):
 
     def start_clock(self) -> None:
         """Look up trio's runner. Trio calls this when it starts."""
-        self._trio = _runner_of_trio()
+        self._trio = _runner_of_trio() if self._plane.epoll >= 0 else None
 
     def current_time(self) -> float:
         """Return the monotonic time in seconds."""
@@ -66,7 +62,7 @@ class IdleClock(trio.abc.Clock):
             self._plane.serve_idle(poller.fileno(), left_s, self._idle_s)
         finally:
             # Restore the registration as trio made it for `wait_readable`.
-            poller.register(clients, select.EPOLLIN | select.EPOLLONESHOT)
+            poller.register(clients, polling.READABLE_ONCE)
         return 0
 
     def _idle_s(self) -> float:

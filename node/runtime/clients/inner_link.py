@@ -3,7 +3,6 @@
 The data plane serves it like any other client, but its socket is an in-memory buffer.
 """
 
-import socket
 from collections.abc import Sequence
 
 import trio
@@ -12,15 +11,16 @@ from ...client.channel import Answer, Channel, Command, Reply
 from ...dispatch.acl.users import User
 from ...dispatch.checks import ClusterAware
 from ...dispatch.session import FORWARDER_NAME, Session
+from ...platforms import sockets
+from ...platforms.polling import READABLE
 from .dataplane import DataPlane
-from .poller import READABLE
 
 
-class _Buffer(socket.socket):
+class _Buffer(sockets.Placeholder):
     """A fake socket for the data plane. No data passes through its file descriptor."""
 
     def __init__(self) -> None:
-        super().__init__(socket.AF_UNIX, socket.SOCK_DGRAM)
+        super().__init__()
         self.requests = b""
         self.replies: list[bytes] = []
         self.is_closed = False

@@ -1,6 +1,5 @@
 """An outgoing client connection to another node."""
 
-import os
 from collections.abc import Sequence
 
 import trio
@@ -16,6 +15,7 @@ from ...cluster.authentication import (
 )
 from ...dispatch.acl.accounts import Accounts
 from ...dispatch.parts import Parts
+from ...platforms import sockets
 from ..system.tls import TlsContexts, wrap_outgoing
 
 
@@ -67,7 +67,7 @@ class Link:
 
         Raises OSError or trio.BrokenResourceError on failure.
         """
-        plain = await trio.open_tcp_stream(host, port)
+        plain = await sockets.connect(host, port)
         stream = plain if contexts is None else await wrap_outgoing(plain, contexts, host)
         return cls(plain, stream, channel)
 
@@ -141,7 +141,7 @@ class Link:
             raise ConnectionResetError
         ticket, data = self._channel.send(*commands)
         try:
-            sent = os.write(self.descriptor, data)
+            sent = sockets.write(self.descriptor, data)
         except BlockingIOError:
             sent = 0
         return self.descriptor, ticket, data[sent:]

@@ -1,30 +1,23 @@
 """The sockets that clients connect to: the TCP addresses in `bind`, and a unix socket."""
 
 import contextlib
-import os
-import socket
-import sys
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from ...config import Config
 from ...dispatch.records import Records
-from ...platforms import clocks
+from ...platforms import UnsupportedError, clocks, sockets
 from ..system.log import RedisLog
 
 if TYPE_CHECKING:
     from ...dispatch.kernel import Log
 
-_ALL_IPV4: Final = "*"
-_ALL_IPV6: Final = "::*"
+_WILDCARDS: Final = {"": "0.0.0.0", "*": "0.0.0.0", "::*": "::"}
 #: The minimum interval between logging the same error, to avoid filling the disk.
 _QUIET_S: Final = 1.0
 HTTP_CONNECTIONS_MAX: Final = 128
 #: The maximum number of connections to accept from one listener per pass.
 _ACCEPTS_MAX: Final = 128
-#: Whether accepted sockets inherit the listener's options, which saves five system calls.
-_INHERITS_OPTIONS: Final = sys.platform == "linux"
-_STREAM: Final = int(socket.SOCK_STREAM)
 
 
 class CannotListenError(Exception):
@@ -52,9 +45,9 @@ class Acceptor:
 
     def __init__(
         self,
-        listener: socket.socket,
-        admit: Callable[[socket.socket], str | None],
-        add: Callable[[socket.socket], object],
+        listener: sockets.Socket,
+        admit: Callable[[sockets.Socket], str | None],
+        add: Callable[[sockets.Socket], object],
         pause: Callable[[int], None],
         log: "Log",
         records: Records,
@@ -72,25 +65,23 @@ class Acceptor:
         keepalive_s = self._config.tcp_keepalive
         if keepalive_s != self._inherited_s:
             self._inherited_s = None
-            tune_client(self._listener, keepalive_s)
+            sockets.tune(self._listener, keepalive_s)
         for _ in range(_ACCEPTS_MAX):
             try:
-                # PERFORMANCE: `accept` takes twice as long, because it converts ints to enums.
-                descriptor, _ = self._listener._accept()  # type: ignore[attr-defined]
+                client = sockets.accept(self._listener, self._family)
             except BlockingIOError:
-                self._inherited_s = keepalive_s if _INHERITS_OPTIONS else None
+                self._inherited_s = keepalive_s if sockets.INHERITS_OPTIONS else None
                 return
-            except ConnectionAbortedError:
-                return
+            except ConnectionError:
+                return  # The client has already disconnected.
             except OSError as failure:
                 # We probably ran out of file descriptors. The connection stays in the backlog, so
                 # unless the listener is paused, every pass would fail on it again.
                 self._failures.report(failure)
                 self._pause(self._listener.fileno())
                 return
-            client = socket.socket(self._family, _STREAM, 0, descriptor)
             if self._inherited_s is None:
-                tune_client(client, keepalive_s)
+                sockets.tune(client, keepalive_s)
             refusal = self._admit(client)
             if refusal is None:
                 self._add(client)
@@ -102,16 +93,18 @@ class Acceptor:
                 client.close()
 
 
-def open_tcp_listeners(config: Config, port: int, log: RedisLog) -> list[socket.socket]:
+def open_tcp_listeners(config: Config, port: int, log: RedisLog) -> list[sockets.Socket]:
     """Open a listening socket for each `bind` address. A `-` prefix marks it as optional."""
-    listeners: list[socket.socket] = []
+    listeners: list[sockets.Socket] = []
     for address in config.bind:
         optional = address.startswith("-")
         host = address.removeprefix("-")
         try:
-            listeners.append(_listen_tcp(host, port, config.tcp_backlog))
+            listeners.append(
+                sockets.listen_tcp(_WILDCARDS.get(host, host), port, config.tcp_backlog)
+            )
         except OSError as failure:
-            if optional and _is_absent(failure):
+            if optional and sockets.is_absent_address(failure):
                 continue
             log.warning(
                 "Warning: Could not create server TCP listening socket "
@@ -127,71 +120,16 @@ def open_tcp_listeners(config: Config, port: int, log: RedisLog) -> list[socket.
     return listeners
 
 
-def _listen_tcp(host: str, port: int, backlog: int) -> socket.socket:
-    if host in (_ALL_IPV4, ""):
-        family, address = socket.AF_INET, "0.0.0.0"
-    elif host == _ALL_IPV6:
-        family, address = socket.AF_INET6, "::"
-    else:
-        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
-        family, address = found[0][0], str(found[0][4][0])
-    listener = socket.socket(family, socket.SOCK_STREAM)
-    try:
-        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        if family == socket.AF_INET6:
-            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
-        listener.bind((address, port))
-        listener.listen(backlog)
-    except OSError:
-        listener.close()
-        raise
-    return listener
-
-
-def _is_absent(failure: OSError) -> bool:
-    """Return whether the error means that the address or its family is unavailable here."""
-    import errno
-
-    return failure.errno in (
-        errno.EADDRNOTAVAIL,
-        errno.EAFNOSUPPORT,
-        errno.ENOPROTOOPT,
-        errno.EPROTONOSUPPORT,
-    )
-
-
-def open_unix_listener(path: str, mode: int, backlog: int) -> socket.socket:
+def open_unix_listener(path: str, mode: int, backlog: int) -> sockets.Socket:
     """Open a listening Unix socket, setting its permissions before clients can connect."""
-    with contextlib.suppress(FileNotFoundError):
-        os.unlink(path)
-    listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        listener.bind(path)
-        if mode:
-            os.chmod(path, mode)
-        # Clients can connect only after listen(), so the permissions are set in time.
-        listener.listen(backlog)
+        return sockets.listen_unix(path, mode, backlog)
+    except UnsupportedError as failure:
+        raise CannotListenError(f"Cannot use unixsocket {path}: {failure}") from None
     except OSError as failure:
-        listener.close()
-        raise CannotListenError(f"Failed opening Unix socket: bind: {failure.strerror}") from None
-    return listener
-
-
-def tune_client(client: socket.socket, keepalive_s: int) -> None:
-    """Enable TCP_NODELAY, and configure TCP keepalive to detect dead peers."""
-    if client.family == socket.AF_UNIX:
-        return
-    with contextlib.suppress(OSError):
-        client.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        client.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, keepalive_s > 0)
-        if not keepalive_s:
-            return
-        idle = getattr(socket, "TCP_KEEPIDLE", getattr(socket, "TCP_KEEPALIVE", None))
-        if idle is not None:
-            client.setsockopt(socket.IPPROTO_TCP, idle, keepalive_s)
-        if hasattr(socket, "TCP_KEEPINTVL"):
-            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, max(1, keepalive_s // 3))
-            client.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, 3)
+        # The error for a path that is too long has no `strerror`.
+        reason = failure.strerror or failure
+        raise CannotListenError(f"Failed opening Unix socket: bind: {reason}") from None
 
 
 def plain_ip(address: str) -> str:
@@ -199,7 +137,7 @@ def plain_ip(address: str) -> str:
     return address.removeprefix("::ffff:")
 
 
-def peer_ip(client: socket.socket) -> str:
+def peer_ip(client: sockets.Socket) -> str:
     """Return the peer's IP address, or "" for a Unix socket or a disconnected peer."""
     try:
         name = client.getpeername()
@@ -208,7 +146,7 @@ def peer_ip(client: socket.socket) -> str:
     return plain_ip(name[0]) if type(name) is tuple else ""
 
 
-def is_loopback(client: socket.socket) -> bool:
+def is_loopback(client: sockets.Socket) -> bool:
     """Return whether the peer is connected via loopback or a Unix socket."""
     host = peer_ip(client)
-    return host.startswith("127.") or host == "::1" or client.family == socket.AF_UNIX
+    return host.startswith("127.") or host == "::1" or sockets.is_unix(client)

@@ -10,7 +10,6 @@
 """
 
 import contextlib
-import socket
 import ssl
 from collections import deque
 from collections.abc import Callable
@@ -20,10 +19,9 @@ from typing import Final
 import trio
 
 from ...dispatch.kernel import Log
-from ...platforms import clocks, threads
+from ...platforms import clocks, polling, sockets, threads
 from ..system.tls import TlsSocket
 from .containment import Containment
-from .poller import SystemPoller
 
 HANDSHAKE_TIMEOUT_S: Final = 10.0
 #: The input limit of a handshake; valid messages and certificate chains are shorter.
@@ -41,7 +39,7 @@ class _Handshake:
     """The state of the handshake with one peer."""
 
     def __init__(
-        self, peer: socket.socket, context: ssl.SSLContext, on_done: Callable[[TlsSocket], None]
+        self, peer: sockets.Socket, context: ssl.SSLContext, on_done: Callable[[TlsSocket], None]
     ) -> None:
         self.peer = peer
         self.on_done = on_done
@@ -80,7 +78,7 @@ class Handshakes:
         self._in_progress: dict[_Handshake, None] = {}
         self._log = log
         self._on_failure = on_failure
-        self._poller = SystemPoller()
+        self._poller = polling.Poller()
         self._under_way: dict[int, _Handshake] = {}
         #: Ordered by start time, and therefore by deadline.
         self._by_age: deque[_Handshake] = deque()
@@ -92,7 +90,7 @@ class Handshakes:
         return len(self._under_way)
 
     def begin(
-        self, peer: socket.socket, context: ssl.SSLContext, on_done: Callable[[TlsSocket], None]
+        self, peer: sockets.Socket, context: ssl.SSLContext, on_done: Callable[[TlsSocket], None]
     ) -> None:
         """Start a handshake with a new peer, as the server."""
         peer.setblocking(False)
@@ -115,9 +113,8 @@ class Handshakes:
         self._poller.close()
 
     async def _listen(self) -> None:
-        descriptor = self._poller.fileno()
         while True:
-            await trio.lowlevel.wait_readable(descriptor)
+            await self._poller.wait()
             events = self._poller.poll(0)
             for start in range(0, len(events), _TURNS):
                 for ready, _ in events[start : start + _TURNS]:

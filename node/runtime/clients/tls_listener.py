@@ -5,7 +5,6 @@ use up all file descriptors.
 """
 
 import contextlib
-import socket
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -15,13 +14,14 @@ import trio
 from ...config.syntax import ConfigError
 from ...dispatch.records import Records
 from ...features.pending_logins import PendingLogins, tls_peers_max
+from ...platforms import sockets
+from ...platforms.polling import READABLE
 from ..system.certificates import TlsFiles
 from ..system.log import RedisLog
 from ..system.reloading import CredentialError, Reloader
 from ..system.tls import TlsContexts, TlsSocket
 from .dataplane import DataPlane
-from .listeners import AcceptFailures, CannotListenError, open_tcp_listeners, tune_client
-from .poller import READABLE
+from .listeners import AcceptFailures, CannotListenError, open_tcp_listeners
 from .tls_handshakes import Handshakes
 
 #: The directives whose change requires new SSL contexts.
@@ -43,7 +43,7 @@ class TlsServer:
     """The TLS port and the TLS settings of one server."""
 
     def __init__(
-        self, plane: DataPlane, log: RedisLog, admit: Callable[[socket.socket], str | None]
+        self, plane: DataPlane, log: RedisLog, admit: Callable[[sockets.Socket], str | None]
     ) -> None:
         self._plane = plane
         self._machine = plane.machine
@@ -52,7 +52,7 @@ class TlsServer:
         self._admit = admit
         self._files = TlsFiles(self._config, self._machine.parts[Records])
         self._reloader: Reloader | None = None
-        self._listeners: list[socket.socket] = []
+        self._listeners: list[sockets.Socket] = []
         self._bound: tuple[tuple[str, ...], int] = ((), 0)
         self._nursery: trio.Nursery | None = None
         self.handshakes = Handshakes(log, self._on_failure, partial(tls_peers_max, self._config))
@@ -160,7 +160,7 @@ class TlsServer:
         for listener in self._listeners:
             nursery.start_soon(self._accept, listener)
 
-    async def _accept(self, listener: socket.socket) -> None:
+    async def _accept(self, listener: sockets.Socket) -> None:
         failures = AcceptFailures(self._log, "client")
         while True:
             try:
@@ -169,13 +169,13 @@ class TlsServer:
                     self.begin(listener.accept()[0], self._hand_over)
             except trio.ClosedResourceError:
                 return
-            except (BlockingIOError, ConnectionAbortedError):
+            except (BlockingIOError, ConnectionError):
                 continue
             except OSError as failure:
                 failures.report(failure)
                 await trio.sleep(_ACCEPT_PAUSE_S)
 
-    def begin(self, peer: socket.socket, on_done: Callable[[TlsSocket], None]) -> None:
+    def begin(self, peer: sockets.Socket, on_done: Callable[[TlsSocket], None]) -> None:
         """Start the handshake with a new peer, unless there are too many clients."""
         machine = self._machine
         is_full = len(machine.clients.sessions) + len(self.handshakes) >= self._config.maxclients
@@ -196,7 +196,7 @@ class TlsServer:
             with client, contextlib.suppress(OSError):
                 client.send(refusal.encode())
             return
-        tune_client(client, self._config.tcp_keepalive)
+        sockets.tune(client, self._config.tcp_keepalive)
         session = self._plane.add(client)
         session.uses_tls = True
         self._machine.parts[PendingLogins].note_tls(session)

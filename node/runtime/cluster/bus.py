@@ -7,8 +7,6 @@ identify themselves. With `cluster-secret`, no data passes between a peer and th
 peer has authenticated (see `bus_secret`).
 """
 
-import os
-import socket
 from collections.abc import Callable, Sequence
 from typing import Final
 
@@ -23,6 +21,7 @@ from ....gossip.signing import MAGIC, SignatureError, Signer, accepts, signs
 from ....gossip.wire import decode_untrusted, encode
 from ...cluster.cluster import Cluster
 from ...machine import Machine
+from ...platforms import sockets
 from ..clients.listeners import AcceptFailures, plain_ip
 from ..system.clock import set_clock
 from ..system.log import RedisLog
@@ -69,7 +68,7 @@ class BusLink:
             return
         data = b"".join(self.outgoing)
         try:
-            sent = os.write(self.direct.fileno(), data)
+            sent = sockets.write(self.direct.fileno(), data)
         except OSError:
             # If there is an error, the link's task will handle it.
             return
@@ -218,10 +217,8 @@ class Bus:
         ips, reason = [], ""
         try:
             with trio.fail_after(_LOOK_UP_MAX_S):
-                found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-            # Prefer IPv4, since not all nodes listen on IPv6.
-            found = [each for each in found if each[0] == socket.AF_INET] or found
-            ips = [str(each[4][0]) for each in found]
+                # This prefers IPv4, since not all nodes listen on IPv6.
+                ips = await sockets.resolve(host)
         except (OSError, UnicodeError, trio.TooSlowError) as failure:
             reason = str(failure) or "timed out"
         set_clock(self._machine.clock)
@@ -244,7 +241,7 @@ class Bus:
 
     # --- running -----------------------------------------------------------------------------
 
-    async def run(self, listeners: list[socket.socket]) -> None:
+    async def run(self, listeners: list[sockets.Socket]) -> None:
         """Serve the bus until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
@@ -319,9 +316,7 @@ class Bus:
         with link.scope:
             try:
                 with trio.fail_after(timeout_s):
-                    stream = await trio.open_tcp_stream(
-                        order.ip, order.cport, local_address=config.bind_source_addr
-                    )
+                    stream = await sockets.connect(order.ip, order.cport, config.bind_source_addr)
                     contexts = self.tls_contexts()
                     secured = (
                         await wrap_outgoing(stream, contexts, order.ip) if contexts else stream
@@ -378,7 +373,6 @@ class Bus:
         `stream` is either `transport` or a TLS stream on top of it. `start` contains the bytes that
         have already been read.
         """
-        transport.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         link.reader = FrameReader(self._limits(link))
         if stream is transport:
             link.direct = transport.socket

@@ -5,7 +5,6 @@ one transfer at a time. A cached connection may be dead, so if a transfer fails 
 has confirmed any key, it is retried once on a new connection, unless it timed out.
 """
 
-import socket
 from collections.abc import Callable
 from contextlib import closing
 from typing import Final
@@ -23,7 +22,7 @@ from ...migration.transfers import (
     KeyTransfers,
     TransferConversation,
 )
-from ...platforms import clocks
+from ...platforms import clocks, sockets
 from ..clients.containment import Containment
 from ..clients.dataplane import DataPlane
 from ..clients.link import authenticate
@@ -196,7 +195,7 @@ class KeySender:
         except ProofError as failure:
             self._machine.log.warning(f"MIGRATE failed. {failure}")
             raise _TransferError(CONNECTING, may_retry=False) from None
-        except (trio.TooSlowError, socket.gaierror, UnicodeError, ValueError):
+        except (trio.TooSlowError, sockets.ResolutionError, UnicodeError, ValueError):
             raise _TransferError(CONNECTING, may_retry=False) from None
         except (OSError, trio.BrokenResourceError):
             # Redis doesn't notice a closed connection before it writes.
@@ -241,19 +240,19 @@ class KeySender:
         timeout_s = transfer.timeout_ms / 1000
         address = Address(transfer.host, transfer.port)
         try:
-            with closing(socket.create_connection(address, timeout_s)) as raw:
+            with closing(sockets.connect_blocking(*address, timeout_s)) as raw:
                 contexts = self._contexts()
                 target = contexts.client.wrap_socket(raw) if contexts else raw
                 target.settimeout(timeout_s)
                 self._converse_blocking(transfer, target)
-        except (TimeoutError, socket.gaierror, UnicodeError):
+        except (TimeoutError, sockets.ResolutionError, UnicodeError):
             transfer.failure = transfer.failure or CONNECTING
         except OSError:
             transfer.failure = transfer.failure or WRITING
         except _TransferError as failure:
             transfer.failure = transfer.failure or failure.failure
 
-    def _converse_blocking(self, transfer: KeyTransfer, target: socket.socket) -> None:
+    def _converse_blocking(self, transfer: KeyTransfer, target: sockets.Socket) -> None:
         talk = self._conversation(transfer, None)
         lines = _Lines()
         while not talk.is_over:

@@ -5,7 +5,6 @@ chunk in the same pass, without a task switch. Each pass sends at most one chunk
 served between chunks. An encrypted connection is read and written only by its task.
 """
 
-import os
 from collections import deque
 from collections.abc import Callable
 from typing import Final
@@ -19,7 +18,7 @@ from ...migration.exports import PIECE_BYTES
 from ...migration.jobs import SlotJob
 from ...migration.valkey import maybe_step
 from ...migration.window import SendWindow
-from ...platforms import clocks
+from ...platforms import clocks, sockets
 from ..clients.dataplane import DataPlane
 from ..system.clock import set_clock, unix_time_us
 
@@ -245,7 +244,7 @@ class _DirectTeller:
         if self._plane.is_in_command or self._failure is not None or link.is_over:
             return
         try:
-            link.take_answers(os.read(self._descriptor, _CHUNK_BYTES))
+            link.take_answers(sockets.read(self._descriptor, _CHUNK_BYTES))
             if self._pieces is not None and link.room_bytes >= 0 and not self._rest:
                 self._send_next()
         except BlockingIOError:
@@ -269,7 +268,7 @@ class _DirectTeller:
             self._pieces = None
             return
         try:
-            sent = os.write(self._descriptor, data)
+            sent = sockets.write(self._descriptor, data)
         except BlockingIOError:
             sent = 0
         except OSError:

@@ -1,6 +1,5 @@
 """Start the process that loads missing keys, and restart it when it exits."""
 
-import socket
 import subprocess
 import sys
 from contextlib import ExitStack
@@ -10,6 +9,7 @@ import trio
 
 from ...dispatch.acl.accounts import Accounts
 from ...dispatch.kernel import Log
+from ...platforms import sockets
 from ...sources.declaring import DECLARED
 from ...sources.loads import Loads
 from ...sources.write_behind import Unsaved
@@ -68,7 +68,7 @@ class SourceProcess:
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.PIPE,
                 stderr=subprocess.STDOUT,
-                pass_fds=descriptors,
+                **sockets.inheriting(descriptors),
             )
         try:
             assert process.stdout is not None
@@ -83,9 +83,9 @@ class SourceProcess:
             with trio.CancelScope(shield=True):
                 await process.wait()
 
-    def _connect(self) -> socket.socket:
+    def _connect(self) -> sockets.Socket:
         """Open a connection to the node with full permissions, and return the other end."""
-        own, other = socket.socketpair()
+        own, other = sockets.open_pair()
         session = self._plane.add(own)
         session.account = self._plane.machine.parts[Accounts].node
         session.authenticated, session.name = True, b"clustrio-source"

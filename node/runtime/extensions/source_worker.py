@@ -10,7 +10,6 @@ connections are closed.
 """
 
 import os
-import socket
 import sys
 import traceback
 from collections.abc import Callable, Sequence
@@ -23,7 +22,7 @@ import hiredis
 
 from ...client.channel import Answer, Argument, Channel, Command
 from ...config import Config
-from ...platforms import clocks, threads
+from ...platforms import clocks, sockets, threads
 from ...sources.declaring import DECLARED, PAUSE_MS, SourceFunction, find
 from .files import load_extensions
 
@@ -49,7 +48,7 @@ class NodeGoneError(Exception):
 class Node:
     """A connection to the node."""
 
-    def __init__(self, connection: socket.socket) -> None:
+    def __init__(self, connection: sockets.Socket) -> None:
         self._socket = connection
         self._channel = Channel()
 
@@ -249,7 +248,7 @@ def main(words: Sequence[str]) -> None:
     load_extensions(config, directory)
     with ExitStack() as stack:
         finish = finisher(stack, DECLARED)
-        nodes = [Node(socket.socket(fileno=int(word))) for word in words[middle + 1 :]]
+        nodes = [Node(sockets.adopt(int(word))) for word in words[middle + 1 :]]
         savers = [
             Saver(nodes.pop(), each, finish, shows_errors=shows_errors)
             for each in DECLARED

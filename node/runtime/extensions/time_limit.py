@@ -9,8 +9,6 @@ Nodes only run outside the main thread in tests. They do get an asynchronous exc
 would hang otherwise.
 """
 
-import os
-import signal
 import sys
 from collections.abc import Callable
 from functools import partial
@@ -20,12 +18,11 @@ from typing import Final
 from ...config import Config
 from ...extensions.execution import TooLateError
 from ...extensions.running import THREAD_STATE, RunningCommand
-from ...platforms import clocks, threads
+from ...platforms import clocks, signals, threads
 
 _EVERY_S: Final = 0.02
 #: The watchdog thread exits after this long without calls.
 _REST_S: Final = 10.0
-_SIGNAL: Final = signal.SIGALRM
 
 
 class ExtensionGuard:
@@ -46,7 +43,7 @@ class ExtensionGuard:
         running.is_guarded = True
         end: Callable[[RunningCommand], None] = self._end_in_thread
         if threads.is_main_thread():
-            signal.signal(_SIGNAL, self._on_signal)
+            signals.handle_alarms(self._on_signal)
             end = _send_signal
         threads.start(partial(self._watch, running, end), "extension guard")
 
@@ -79,7 +76,7 @@ class ExtensionGuard:
                 self._late, spent_s = number, 0.0
                 end(running)
 
-    def _on_signal(self, number: int, frame: FrameType | None) -> None:
+    def _on_signal(self, frame: FrameType | None) -> None:
         if self._may_end(THREAD_STATE.running, frame):
             raise TooLateError
 
@@ -107,7 +104,7 @@ class ExtensionGuard:
 
 
 def _send_signal(_: RunningCommand) -> None:
-    os.kill(os.getpid(), _SIGNAL)
+    signals.send_alarm()
 
 
 def _line_in(frame: FrameType | None, code: object) -> int | None:

@@ -9,7 +9,6 @@ the right node, its requests take this path:
   3. If a node rejects a request or becomes unreachable, `Forwarder` retries it.
 """
 
-import os
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Final
@@ -32,6 +31,7 @@ from ...dispatch.registry import Flag, Trait
 from ...dispatch.session import ClientFeature, Session, Wait
 from ...errors import CommandError
 from ...features.watching import keys_elsewhere
+from ...platforms import sockets
 from ..clients.containment import ClientTasks, serving
 from ..clients.dataplane import DataPlane
 from ..clients.inner_link import InnerLink
@@ -269,7 +269,7 @@ class Relay:
     def _receive(self, batch: Batch, address: Address) -> None:
         link, descriptor, ticket = batch.pending[address]
         try:
-            data = os.read(descriptor, _READ_BYTES)
+            data = sockets.read(descriptor, _READ_BYTES)
             if not data:
                 raise ConnectionResetError
             replies = link.replies_in(data, ticket)

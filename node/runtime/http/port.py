@@ -1,6 +1,5 @@
 """The HTTP port: accepts connections, which the data plane then serves."""
 
-import socket
 from collections.abc import Callable
 from typing import Final
 
@@ -8,10 +7,11 @@ import trio
 
 from ...dispatch.session import Session
 from ...http.responses import refusal_of
+from ...platforms import sockets
+from ...platforms.polling import READABLE
 from ..clients.containment import ClientTasks
 from ..clients.dataplane import DataPlane
 from ..clients.listeners import HTTP_CONNECTIONS_MAX, open_tcp_listeners
-from ..clients.poller import READABLE
 from ..clients.tls_listener import TlsServer
 from ..system.log import RedisLog
 from ..system.tls import TlsSocket
@@ -20,7 +20,7 @@ from .connection import HttpConnection
 _CHECK_S: Final = 1.0
 
 
-def _admit_all(_: socket.socket) -> None:
+def _admit_all(_: sockets.Socket) -> None:
     """Accept every connection, so that rejected clients get an HTTP error response."""
 
 
@@ -31,14 +31,14 @@ class HttpPort:
         self,
         plane: DataPlane,
         log: RedisLog,
-        admit: Callable[[socket.socket], str | None],
+        admit: Callable[[sockets.Socket], str | None],
         tls: TlsServer,
     ) -> None:
         self._plane = plane
         self._log = log
         self._admit = admit
         self._tls = tls
-        self._listeners: list[socket.socket] = []
+        self._listeners: list[sockets.Socket] = []
         self._connections: dict[Session, HttpConnection] = {}
         self._tasks = ClientTasks(plane.flush_awake)
 
@@ -65,7 +65,7 @@ class HttpPort:
                     self._plane.stop_listening(listener)
                     listener.close()
 
-    def _accept(self, client: socket.socket) -> None:
+    def _accept(self, client: sockets.Socket) -> None:
         if self._plane.machine.config.tls_http:
             self._tls.begin(client, self._add)
         else:
@@ -88,7 +88,7 @@ class HttpPort:
                 self._plane.close(session.transport)
         return not is_full
 
-    def _add(self, client: socket.socket) -> None:
+    def _add(self, client: sockets.Socket) -> None:
         plane = self._plane
         text = self._admit(client)
         if not self._make_room():

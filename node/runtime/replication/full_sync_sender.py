@@ -5,9 +5,7 @@ connections that the data plane owns. The other replicas in the group can get at
 ahead of a slow replica, which is dropped if it reads nothing for `repl-timeout`.
 """
 
-import contextlib
 import os
-import socket
 from typing import Final
 
 import trio
@@ -17,6 +15,7 @@ from ...formats.rdb import Dialect, RdbLayout
 from ...formats.rdb.layout import write_whole
 from ...persistence.snapshot import Snapshot
 from ...persistence.status import RunKind
+from ...platforms import sockets
 from ...replication.primary import Peer, PeerState
 from ..clients.connection import Connection
 from ..clients.dataplane import DataPlane
@@ -56,9 +55,7 @@ class FullSyncSender:
         """Apply `repl-disable-tcp-nodelay`: fewer packets, but higher latency."""
         connection: Connection | None = peer.session.transport
         if self._machine.config.repl_disable_tcp_nodelay and connection is not None:
-            # Unix sockets don't have this option, and a diverted connection is one, too.
-            with contextlib.suppress(OSError):
-                connection.socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 0)
+            sockets.set_no_delay(connection.socket, False)
 
     async def run(self) -> None:
         """Send snapshots until cancelled."""

@@ -9,7 +9,6 @@ the replica's clients aren't blocked. The stream is still read in the meantime, 
 alive and to notice immediately if it is lost.
 """
 
-import os
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -19,6 +18,7 @@ from ....gossip.fencing import ACK_INTERVAL_MS
 from ...dispatch.session import ClientKind, Session
 from ...formats.aof_reader import command_at, least_size
 from ...persistence.replay import Replay, ReplayError
+from ...platforms import sockets
 from ...replication.replica import LinkError
 from ..clients.dataplane import DataPlane
 from ..system.clock import set_clock
@@ -200,7 +200,7 @@ class DirectReader:
         if self._plane.is_in_command or self._failure is not None:
             return
         try:
-            data = os.read(self._descriptor, _READ_BYTES)
+            data = sockets.read(self._descriptor, _READ_BYTES)
             if not data:
                 raise LinkError("Connection with master lost.")
             if self._applier.apply(data):

@@ -8,7 +8,6 @@ after losing a long-lived link is immediate.
 """
 
 import contextlib
-import os
 from collections.abc import Awaitable, Callable
 from typing import Final
 
@@ -21,6 +20,7 @@ from ...data.propagation import encode_command
 from ...dispatch.session import ClientKind
 from ...persistence.replay import ReplayError
 from ...persistence.status import AofState
+from ...platforms import sockets
 from ...replication.replica import (
     Continue,
     FullResync,
@@ -90,7 +90,7 @@ class _Wire:
         if self.descriptor is None or self._sending.locked():
             return
         try:
-            self._unsent = self._unsent[os.write(self.descriptor, self._unsent) :]
+            self._unsent = self._unsent[sockets.write(self.descriptor, self._unsent) :]
         except OSError:
             return  # The next read or blocking send will report the error.
 

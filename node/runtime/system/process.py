@@ -1,9 +1,6 @@
 """Process management: daemonizing and the pid file."""
 
 import os
-import signal
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 
 from .log import RedisLog
 
@@ -27,13 +24,3 @@ def write_pid_file(path: str, log: RedisLog) -> None:
             file.write(f"{os.getpid()}\n")
     except OSError as failure:
         log.warning(f"Cannot write the pid file {path}: {failure.strerror}")
-
-
-@contextmanager
-def handling_interrupts(action: Callable[[], None]) -> Iterator[None]:
-    """Call a function on Ctrl-C, even while a long operation blocks the event loop."""
-    before = signal.signal(signal.SIGINT, lambda *_: action())
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGINT, before)

@@ -10,7 +10,7 @@ from typing import Final
 from ...dispatch.process import ConfigFile, CpuTimes
 from ...dispatch.session import Session
 from ...errors import CommandError
-from ...platforms import clocks
+from ...platforms import clocks, polling
 from .crashes import crash
 from .memory import group_limit_bytes
 
@@ -30,7 +30,7 @@ class SystemProcess:
         name = os.uname()
         self.executable: Final = os.path.abspath(sys.argv[0]) if sys.argv[0] else sys.executable
         self.system_name: Final = f"{name.sysname} {name.release} {name.machine}"
-        self.polling: Final = "epoll" if sys.platform == "linux" else "kqueue"
+        self.polling: Final = polling.NAME
         self.compiler_version: Final = _compiler_version()
         self._page_bytes: Final = os.sysconf("SC_PAGE_SIZE")
         self.total_memory_bytes: Final = self._page_bytes * os.sysconf("SC_PHYS_PAGES")

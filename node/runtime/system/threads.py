@@ -4,14 +4,13 @@ A trio task would take several times as long. It would also have to wait to be s
 step, which takes milliseconds while clients keep the loop busy.
 """
 
-import os
 from collections import deque
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final, Protocol
 
 from ...extensions.work import Done
-from ...platforms import threads
+from ...platforms import sockets, threads
 
 
 class ReaderRegistry(Protocol):
@@ -20,14 +19,18 @@ class ReaderRegistry(Protocol):
     def add_reader(self, descriptor: int, on_readable: Callable[[], None]) -> None:
         """Call a function whenever a descriptor is readable."""
 
+    def remove_reader(self, descriptor: int) -> None:
+        """Stop watching a descriptor that is about to be closed."""
+
 
 class Wakeup:
     """Wakes the event loop from any thread. The loop calls one queued function per pass."""
 
     def __init__(self, plane: ReaderRegistry) -> None:
-        #: The pipe holds one byte for each of these functions.
+        #: The channel holds one byte for each of these functions.
         self.due: deque[Callable[[], object]] = deque()
-        self._ours, self._theirs = os.pipe()
+        self._ours, self._theirs = sockets.open_wakeup()
+        self._plane = plane
         self._is_open = True
         #: Prevents a thread from writing to a descriptor that has been closed and possibly reused.
         self._closing = threads.Lock()
@@ -38,21 +41,22 @@ class Wakeup:
         with self._closing:
             if self._is_open:
                 self.due.append(function)
-                os.write(self._theirs, b"!")
+                sockets.write(self._theirs, b"!")
             return self._is_open
 
     def _on_readable(self) -> None:
         # This event may be stale, because events are also handled during long scripts.
         if self.due:
-            os.read(self._ours, 1)
+            sockets.read(self._ours, 1)
             self.due.popleft()()
 
     def close(self) -> None:
-        """Close the pipe. Queued functions are no longer called."""
+        """Close the channel. Queued functions are no longer called."""
         with self._closing:
             self._is_open = False
-        os.close(self._ours)
-        os.close(self._theirs)
+        self._plane.remove_reader(self._ours)
+        sockets.close(self._ours)
+        sockets.close(self._theirs)
 
 
 class Threads:

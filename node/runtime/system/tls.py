@@ -6,7 +6,6 @@ kernel. The data plane doesn't handle handshakes; see `tls_handshakes.py`.
 """
 
 import contextlib
-import socket
 import ssl
 from collections.abc import Callable
 from pathlib import Path
@@ -16,6 +15,7 @@ import trio
 from attrs import frozen
 
 from ...config import Config
+from ...platforms import sockets
 
 #: The timeout of a handshake between nodes.
 _HANDSHAKE_TIMEOUT_S: Final = 10.0
@@ -206,7 +206,7 @@ async def dial(
 
     `source` is the local address (`bind-source-addr`).
     """
-    stream = await trio.open_tcp_stream(host, port, local_address=source)
+    stream = await sockets.connect(host, port, source)
     return stream if contexts is None else await wrap_outgoing(stream, contexts, host)
 
 
@@ -226,7 +226,7 @@ async def _wrap(
 # --- after the handshake ---------------------------------------------------------------------
 
 
-class TlsSocket(socket.socket):
+class TlsSocket(sockets.Socket):
     """A non-blocking socket with encryption."""
 
     def __init__(

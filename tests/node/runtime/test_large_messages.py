@@ -9,9 +9,9 @@ import pytest
 
 from clustrio.node.core import IS_COMPILED
 from clustrio.node.dispatch.session import Session
+from clustrio.node.platforms.polling import READABLE
 from clustrio.node.resp.encoder import OK, bulk
 from clustrio.node.runtime.clients.dataplane import DataPlane
-from clustrio.node.runtime.clients.poller import READABLE
 
 from ...support.raw import encode_command
 from ..harness import Word, as_bytes, unobserved_node

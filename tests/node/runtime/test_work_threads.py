@@ -20,6 +20,9 @@ class Plane:
     def add_reader(self, descriptor: int, on_readable: Callable[[], None]) -> None:
         self.descriptor, self.on_readable = descriptor, on_readable
 
+    def remove_reader(self, descriptor: int) -> None:
+        assert descriptor == self.descriptor
+
     def run_pass(self) -> None:
         assert select.select([self.descriptor], [], [], PATIENCE_S)[0]
         self.on_readable()

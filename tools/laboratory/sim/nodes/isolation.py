@@ -25,7 +25,7 @@ from .....node.config import Config
 from .....node.core import IS_COMPILED
 from .....node.data.clock import Clock
 from .....node.machine import Machine
-from .....node.platforms import clocks, entropy, threads
+from .....node.platforms import clocks, entropy, polling, sockets, threads
 from .....node.runtime.clients.containment import FATAL_BUGS_VARIABLE
 from .....node.runtime.system.config_files import DiskFiles
 from .....node.runtime.system.log import RedisLog
@@ -85,6 +85,8 @@ def _install() -> None:
         import_module("clustrio.node.core.compiled").use_time_source(
             lambda is_unix_time: calls.time_ns() if is_unix_time else calls.monotonic_ns()
         )
+    vars(polling).update(Poller=vars(polling)["EpollPoller"])
+    vars(sockets).update(INHERITS_OPTIONS=True)
     patch_trio()
     os.environ[FATAL_BUGS_VARIABLE] = "1"
     gc.disable()

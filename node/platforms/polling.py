@@ -1,0 +1,260 @@
+"""Poll many sockets at once, outside trio's event loop.
+
+All client sockets are registered in one `Poller`, and a single trio task waits for the poller. This
+saves a task switch per request (see `runtime/clients/dataplane.py`). Events are level-triggered. A
+socket must be removed with `forget` before it is closed.
+
+On Linux, the poller is an epoll descriptor, which trio can wait for and the compiled core can read
+directly. Other systems use `poll` or Winsock's `select`, and a thread waits while trio sleeps.
+"""
+
+import select
+import sys
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, Protocol
+
+import trio
+
+from . import USES_LINUX_FEATURES, sockets
+
+READABLE: Final = 1
+WRITABLE: Final = 4
+#: Only Linux reports this for a socket that is watched neither for reading nor for writing.
+BROKEN: Final = 8 | 16
+#: The epoll mask with which trio registers a descriptor for `wait_readable`.
+READABLE_ONCE: Final = READABLE | 1 << 30
+#: The most sockets that one poller can watch. On macOS, `poll` fails with more than OPEN_MAX.
+SOCKETS_MAX: Final = 10_240 if sys.platform == "darwin" else sys.maxsize
+#: The name of the mechanism, for INFO.
+NAME: Final = "epoll" if USES_LINUX_FEATURES else "select" if sys.platform == "win32" else "poll"
+
+#: The compiled core serves only this many events of each poll, and ignores the rest.
+_EVENTS_MAX: Final = 1024
+_WAIT_MAX_MS: Final = 3_600_000
+
+#: Pairs of a descriptor and an event mask.
+Events = list[tuple[int, int]]
+
+
+class SocketPoller(Protocol):
+    """The interface of `Poller`. Only one thread may use an instance."""
+
+    #: The descriptor that the compiled core may pass to `epoll_wait`, or -1.
+    epoll: int
+
+    @property
+    def poll(self) -> Callable[[float], Events]:
+        """A function that blocks for up to the given number of seconds, and returns the events."""
+
+    def watch(self, descriptor: int, *, writable: bool) -> None:
+        """Start watching a socket."""
+
+    def change(self, descriptor: int, *, writable: bool, readable: bool = True) -> None:
+        """Change the events that are watched for a socket."""
+
+    def forget(self, descriptor: int, /) -> None:
+        """Stop watching a socket."""
+
+    async def wait(self) -> None:
+        """Wait until there may be events. This can return early, so `poll` may find none."""
+
+    def close(self) -> None:
+        """Release the poller's own descriptors."""
+
+
+if sys.platform == "win32":
+    import ctypes
+    import struct
+    from array import array
+    from time import perf_counter
+
+    #: Shorter waits use busy polling, because Windows would round them up to 16 ms.
+    _SLEEP_MIN_MS: Final = 1
+
+    class _Poll:
+        """The interface of `select.poll`, implemented with Winsock's `select`.
+
+        Python's `select.select` is limited to 512 sockets, but Winsock accepts sets of any size.
+        WSAPoll is no alternative: it always reports a peer that has closed its sending side, so it
+        can't wait until there is room for the rest of that peer's replies.
+        """
+
+        def __init__(self) -> None:
+            self._masks: dict[int, int] = {}
+            #: The two `fd_set` structures, each a count followed by handles. Built on demand.
+            self._sets: list[array[int]] = []
+
+        def register(self, descriptor: int, mask: int) -> None:
+            self._masks[descriptor] = mask
+            self._sets = []
+
+        def unregister(self, descriptor: int) -> None:
+            del self._masks[descriptor]
+            self._sets = []
+
+        def poll(self, timeout_ms: float) -> Events:
+            if timeout_ms >= _SLEEP_MIN_MS:
+                return self._select(int(timeout_ms))
+            ends_s = perf_counter() + timeout_ms / 1000
+            while not (events := self._select(0)) and perf_counter() < ends_s:
+                pass
+            return events
+
+        def _build_set(self, event: int) -> "array[int]":
+            handles = [each for each, mask in self._masks.items() if mask & event]
+            return array("Q" if sys.maxsize > 1 << 32 else "L", [len(handles), *handles])
+
+        def _select(self, timeout_ms: int) -> Events:
+            self._sets = self._sets or [self._build_set(READABLE), self._build_set(WRITABLE)]
+            # Winsock reduces the sets to the ready sockets, so it gets copies.
+            readable, writable = self._sets[0][:], self._sets[1][:]
+            count = sockets.winsock.select(
+                0,
+                ctypes.c_void_p(readable.buffer_info()[0]),
+                ctypes.c_void_p(writable.buffer_info()[0]),
+                None,
+                struct.pack("ll", timeout_ms // 1000, timeout_ms % 1000 * 1000),
+            )
+            if count < 0:
+                raise ctypes.WinError(ctypes.get_last_error())
+            if not count:
+                return []
+            events = dict.fromkeys(readable[1 : 1 + readable[0]], READABLE)
+            for descriptor in writable[1 : 1 + writable[0]]:
+                events[descriptor] = events.get(descriptor, 0) | WRITABLE
+            return list(events.items())
+
+else:
+    _Poll = select.poll
+
+
+class PortablePoller:
+    """The implementation of `SocketPoller` for all systems but Linux.
+
+    While `wait` is suspended, a thread is blocked in the system call. All other methods recall that
+    thread first. Otherwise it would miss new sockets, and keep closed ones open.
+    """
+
+    epoll = -1
+
+    def __init__(self) -> None:
+        self._poll = _Poll()
+        self._masks: dict[int, int] = {}
+        self._recall_reader, self._recall_writer = sockets.open_wakeup()
+        self._poll.register(self._recall_reader, READABLE)
+        self._is_open = True
+        #: Locked for as long as the thread may be using `_poll`.
+        self._in_thread = threading.Lock()
+        self._has_news = trio.Event()
+        self._first_event = 0
+
+    def poll(self, timeout_s: float) -> Events:
+        """Block for up to `timeout_s`, and return the events."""
+        if self._in_thread.locked():
+            self._recall()
+        events = self._poll.poll(timeout_s * 1000)
+        if len(events) > _EVENTS_MAX:
+            # The order is always the same, so the last sockets would never be served.
+            first = self._first_event = (self._first_event + _EVENTS_MAX) % len(events)
+            return events[first:] + events[:first]
+        return events
+
+    def watch(self, descriptor: int, *, writable: bool) -> None:
+        """Start watching a socket."""
+        if not self._masks:
+            self._has_news.set()
+        self.change(descriptor, writable=writable)
+
+    def change(self, descriptor: int, *, writable: bool, readable: bool = True) -> None:
+        """Change the events that are watched for a socket."""
+        mask = (READABLE if readable else 0) | (WRITABLE if writable else 0)
+        if self._masks.get(descriptor) != mask:
+            self._recall()
+            self._poll.register(descriptor, mask)
+            self._masks[descriptor] = mask
+
+    def forget(self, descriptor: int, /) -> None:
+        """Stop watching a socket."""
+        self._recall()
+        self._poll.unregister(descriptor)
+        del self._masks[descriptor]
+
+    async def wait(self) -> None:
+        """Wait until there may be events."""
+        if self._poll.poll(0):
+            await trio.lowlevel.checkpoint()
+            return
+        self._has_news = has_news = trio.Event()
+        # An empty poller, such as that of an unused TLS port, doesn't need a thread.
+        if self._masks:
+            self._start_thread(has_news)
+        try:
+            await has_news.wait()
+        finally:
+            self._recall()
+
+    def _start_thread(self, has_news: trio.Event) -> None:
+        token = trio.lowlevel.current_trio_token()
+
+        def report(_: object) -> None:
+            # The outcome is ignored, because the next `poll` gets the same events or error.
+            self._in_thread.release()
+            with suppress(trio.RunFinishedError):
+                token.run_sync_soon(has_news.set)
+
+        self._in_thread.acquire()
+        try:
+            trio.lowlevel.start_thread_soon(lambda: self._poll.poll(_WAIT_MAX_MS), report, "poller")
+        except RuntimeError:  # The thread couldn't be started, so there is nothing to recall.
+            self._in_thread.release()
+            raise
+
+    def _recall(self) -> None:
+        """Make the thread return from the system call, which also ends `wait`."""
+        if self._in_thread.locked():
+            sockets.write(self._recall_writer, b"!")
+            with self._in_thread:
+                sockets.read(self._recall_reader, 1)
+
+    def close(self) -> None:
+        """Release the poller's own descriptors."""
+        if self._is_open:
+            self._recall()
+            self._is_open = False
+            sockets.close(self._recall_reader)
+            sockets.close(self._recall_writer)
+
+
+#: Creates the best poller for this system.
+Poller: Callable[[], SocketPoller] = PortablePoller
+
+if sys.platform == "linux":
+
+    class EpollPoller:
+        """The implementation of `SocketPoller` for Linux."""
+
+        def __init__(self) -> None:
+            self._epoll = select.epoll()
+            self.epoll = self._epoll.fileno()
+            self.poll = self._epoll.poll
+            self.close = self._epoll.close
+            self.forget = self._epoll.unregister
+
+        def watch(self, descriptor: int, *, writable: bool) -> None:
+            """Start watching a socket."""
+            self._epoll.register(descriptor, READABLE | (WRITABLE if writable else 0))
+
+        def change(self, descriptor: int, *, writable: bool, readable: bool = True) -> None:
+            """Change the events that are watched for a socket."""
+            self._epoll.modify(
+                descriptor, (READABLE if readable else 0) | (WRITABLE if writable else 0)
+            )
+
+        async def wait(self) -> None:
+            """Wait until there are events."""
+            await trio.lowlevel.wait_readable(self.epoll)
+
+    if USES_LINUX_FEATURES:
+        Poller = EpollPoller

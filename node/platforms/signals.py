@@ -1,0 +1,67 @@
+"""Signals that stop this process, and interrupting the main thread from another thread.
+
+Windows has no way to send SIGTERM. Ctrl-Break takes its place there, and Ctrl-C is SIGINT.
+"""
+
+import _thread
+import signal
+import sys
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import AbstractContextManager, contextmanager, nullcontext
+from types import FrameType
+from typing import Final
+
+import trio
+
+if sys.platform == "win32":
+    _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGBREAK)
+    #: Of the few signals that exist, this is the only one where a handler does no harm: `abort`
+    #: ends the process regardless.
+    _ALARM: Final = signal.SIGABRT
+
+    def all_blocked() -> AbstractContextManager[None]:
+        """Block all signals, so that threads started in this context never receive any."""
+        return nullcontext()  # Windows starts a new thread for each signal.
+
+else:
+    _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT)
+    _ALARM: Final = signal.SIGALRM
+
+    @contextmanager
+    def all_blocked() -> Iterator[None]:
+        """Block all signals, so that threads started in this context never receive any."""
+        before = signal.pthread_sigmask(signal.SIG_BLOCK, signal.valid_signals())
+        try:
+            yield
+        finally:
+            signal.pthread_sigmask(signal.SIG_SETMASK, before)
+
+
+def open_stop_receiver() -> AbstractContextManager[AsyncIterator[int]]:
+    """Receive the signals that ask this process to stop. This only works in the main thread."""
+    return trio.open_signal_receiver(*_STOP_SIGNALS)
+
+
+def is_interrupt(number: int) -> bool:
+    """Return whether a stop signal is SIGINT. All others should be treated as SIGTERM."""
+    return number == signal.SIGINT
+
+
+@contextmanager
+def handling_interrupts(action: Callable[[], None]) -> Iterator[None]:
+    """Call a function on Ctrl-C, even while a long operation blocks the event loop."""
+    before = signal.signal(signal.SIGINT, lambda *_: action())
+    try:
+        yield
+    finally:
+        signal.signal(signal.SIGINT, before)
+
+
+def handle_alarms(handler: Callable[[FrameType | None], None]) -> None:
+    """Set the handler for `send_alarm`. This only works in the main thread."""
+    signal.signal(_ALARM, lambda _, frame: handler(frame))
+
+
+def send_alarm() -> None:
+    """Make the main thread call the alarm handler with the frame that it is executing."""
+    _thread.interrupt_main(_ALARM)

@@ -1,0 +1,345 @@
+"""Sockets and name resolution.
+
+On Windows, a socket is not a file descriptor, so it only works with the functions of this module.
+There are no Unix sockets either, and socket pairs are TCP connections over loopback.
+"""
+
+import errno
+import os
+import socket
+import sys
+from contextlib import suppress
+from typing import Any, Final
+
+import trio
+
+from . import USES_LINUX_FEATURES, UnsupportedError
+
+HAS_UNIX_SOCKETS: Final = sys.platform != "win32"
+#: Whether accepted sockets inherit all of the listener's options.
+INHERITS_OPTIONS: Final = USES_LINUX_FEATURES
+
+#: The type of all sockets, for annotations and subclasses.
+Socket = socket.socket
+#: Raised when a hostname can't be resolved.
+ResolutionError = socket.gaierror
+
+_STREAM: Final = int(socket.SOCK_STREAM)
+_KEEPALIVE_PROBES: Final = 3
+
+if sys.platform == "darwin":
+    _KEEPALIVE_IDLE: Final = socket.TCP_KEEPALIVE
+else:
+    # OpenBSD and old versions of Windows only have system-wide keepalive settings.
+    _KEEPALIVE_IDLE: Final[int | None] = getattr(socket, "TCP_KEEPIDLE", None)
+
+if sys.platform == "win32":
+    import ctypes
+    import struct
+    import subprocess
+    from ipaddress import ip_address
+
+    winsock: Final = ctypes.WinDLL("ws2_32", use_last_error=True)
+
+    _PLACEHOLDER_FAMILY: Final = socket.AF_INET
+    _SEND_MAX_BYTES: Final = 1 << 30
+    _SIO_TCP_INITIAL_RTO: Final = 0x98000011
+    #: TCP_INITIAL_RTO_PARAMETERS: the default round-trip time, and no SYN retransmissions.
+    _NO_SYN_RETRANSMISSIONS: Final = struct.pack("HBx", 0xFFFF, 0xFE)
+
+    def _checked(result: int) -> int:
+        if result < 0:
+            raise ctypes.WinError(ctypes.get_last_error())
+        return result
+
+    def read(descriptor: int, size: int, /) -> bytes:
+        """Receive from a socket's descriptor, like `os.read`."""
+        buffer = ctypes.create_string_buffer(size)
+        received = _checked(winsock.recv(ctypes.c_size_t(descriptor), buffer, size, 0))
+        return ctypes.string_at(buffer, received)
+
+    def write(descriptor: int, data: bytes, /) -> int:
+        """Send to a socket's descriptor, like `os.write`."""
+        size = min(len(data), _SEND_MAX_BYTES)
+        return _checked(winsock.send(ctypes.c_size_t(descriptor), bytes(data), size, 0))
+
+    close = socket.close
+
+    def open_pair() -> tuple[socket.socket, socket.socket]:
+        """Return two sockets that are connected to each other."""
+        one, other = socket.socketpair()
+        # Before Python 3.12.5, another local user could connect in place of the second socket.
+        if one.getpeername() != other.getsockname() or one.getsockname() != other.getpeername():
+            one.close()
+            other.close()
+            raise ConnectionAbortedError("another process has connected to a socket pair")
+        for each in (one, other):
+            each.setblocking(True)
+            set_no_delay(each, True)
+        return one, other
+
+    def open_wakeup() -> tuple[int, int]:
+        """Return the blocking ends of a channel that a poller can watch: (reader, writer)."""
+        reader, writer = open_pair()
+        return reader.detach(), writer.detach()
+
+    def inheriting(descriptors: list[int]) -> dict[str, Any]:
+        """Return the options for `Popen` that pass sockets to a helper under the same numbers."""
+        for descriptor in descriptors:
+            os.set_handle_inheritable(descriptor, True)
+        return {
+            "startupinfo": subprocess.STARTUPINFO(lpAttributeList={"handle_list": descriptors}),
+            # Otherwise, a console window would open if this process has none.
+            "creationflags": subprocess.CREATE_NO_WINDOW,
+        }
+
+    async def connect(host: str, port: int, source: str | None = None) -> trio.SocketStream:
+        """Open a TCP connection, optionally from the local address `source`."""
+        try:
+            address = ip_address(host)
+        except ValueError:
+            address = None
+        if address is None or not address.is_loopback:
+            return await trio.open_tcp_stream(host, port, local_address=source)
+        opened = trio.socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6)
+        try:
+            _refuse_immediately(opened.fileno())
+            if source is not None:
+                await opened.bind((source, 0))
+            await opened.connect((host, port))
+        except BaseException:
+            opened.close()
+            raise
+        return trio.SocketStream(opened)
+
+    def _refuse_immediately(descriptor: int) -> None:
+        """Disable SYN retransmissions, which only loopback can do without.
+
+        Windows retries a refused connection for two seconds, which delays detecting a crashed node.
+        The result is ignored, because the connection also works without this option.
+        """
+        winsock.WSAIoctl(
+            ctypes.c_size_t(descriptor),
+            ctypes.c_ulong(_SIO_TCP_INITIAL_RTO),
+            _NO_SYN_RETRANSMISSIONS,
+            len(_NO_SYN_RETRANSMISSIONS),
+            None,
+            0,
+            ctypes.byref(ctypes.c_ulong()),
+            None,
+            None,
+        )
+
+    def allow_rebinding(listener: socket.socket) -> None:
+        """Let a socket bind to a port that still has connections of an earlier listener.
+
+        That is the default on Windows. SO_REUSEADDR would let two servers share a port, and
+        SO_EXCLUSIVEADDRUSE would keep a restarted server from binding its port.
+        """
+
+    def is_unix(connection: socket.socket) -> bool:
+        """Return whether this is a Unix socket."""
+        return False
+
+    def _open_unix(kind: int) -> socket.socket:
+        raise UnsupportedError("Unix sockets are not available on Windows. Use a TCP port instead.")
+
+    def raise_descriptor_limit(wanted: int) -> int:
+        """Try to allow `wanted` open descriptors, and return how many of them are available."""
+        return wanted  # The limit of the C runtime doesn't apply to sockets.
+
+else:
+    import resource
+
+    _PLACEHOLDER_FAMILY: Final = socket.AF_UNIX
+
+    read = os.read
+    write = os.write
+    close = os.close
+
+    def open_pair() -> tuple[socket.socket, socket.socket]:
+        """Return two sockets that are connected to each other."""
+        return socket.socketpair()
+
+    def open_wakeup() -> tuple[int, int]:
+        """Return the blocking ends of a channel that a poller can watch: (reader, writer)."""
+        # A socket pair would be full after a few hundred writes of one byte.
+        return os.pipe()
+
+    def inheriting(descriptors: list[int]) -> dict[str, Any]:
+        """Return the options for `Popen` that pass sockets to a helper under the same numbers."""
+        return {"pass_fds": descriptors}
+
+    async def connect(host: str, port: int, source: str | None = None) -> trio.SocketStream:
+        """Open a TCP connection, optionally from the local address `source`."""
+        return await trio.open_tcp_stream(host, port, local_address=source)
+
+    def allow_rebinding(listener: socket.socket) -> None:
+        """Let a socket bind to a port that still has connections of an earlier listener."""
+        listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+
+    def is_unix(connection: socket.socket) -> bool:
+        """Return whether this is a Unix socket."""
+        return connection.family == socket.AF_UNIX
+
+    def _open_unix(kind: int) -> socket.socket:
+        return socket.socket(socket.AF_UNIX, kind)
+
+    def raise_descriptor_limit(wanted: int) -> int:
+        """Try to allow `wanted` open descriptors, and return how many of them are available."""
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        if soft == resource.RLIM_INFINITY or soft >= wanted:
+            return wanted
+        # macOS reports no hard limit although it has one, so search for the highest valid value.
+        attempt = ceiling = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+        while soft < ceiling:
+            try:
+                resource.setrlimit(resource.RLIMIT_NOFILE, (attempt, hard))
+                soft = attempt
+            except (OSError, ValueError):
+                ceiling = attempt - 1
+            attempt = (soft + ceiling + 1) // 2
+        return soft
+
+
+# --- listening -----------------------------------------------------------------------------------
+
+
+def listen_tcp(host: str, port: int, backlog: int) -> socket.socket:
+    """Open a listening socket on the first address of `host`. IPv6 sockets don't accept IPv4."""
+    if host in ("0.0.0.0", "::"):
+        family, address = socket.AF_INET6 if host == "::" else socket.AF_INET, host
+    else:
+        found = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM, flags=socket.AI_PASSIVE)
+        family, address = found[0][0], str(found[0][4][0])
+    listener = socket.socket(family, socket.SOCK_STREAM)
+    try:
+        allow_rebinding(listener)
+        if family == socket.AF_INET6:
+            listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
+        listener.bind((address, port))
+        listener.listen(backlog)
+    except OSError:
+        listener.close()
+        raise
+    return listener
+
+
+def is_absent_address(failure: OSError) -> bool:
+    """Return whether an error of `listen_tcp` means that this host lacks the address or family."""
+    # On Windows, these names have the values of Winsock's error codes.
+    return failure.errno in (
+        errno.EADDRNOTAVAIL,
+        errno.EAFNOSUPPORT,
+        errno.ENOPROTOOPT,
+        errno.EPROTONOSUPPORT,
+    )
+
+
+def listen_unix(path: str, mode: int, backlog: int) -> socket.socket:
+    """Open a listening Unix socket in place of any existing file. May raise UnsupportedError."""
+    listener = _open_unix(socket.SOCK_STREAM)
+    try:
+        with suppress(FileNotFoundError):
+            os.unlink(path)
+        listener.bind(path)
+        if mode:
+            os.chmod(path, mode)
+        # Clients can connect only after listen(), so the permissions are set in time.
+        listener.listen(backlog)
+    except OSError:
+        listener.close()
+        raise
+    return listener
+
+
+def accept(listener: socket.socket, family: int) -> socket.socket:
+    """Accept a connection. `family` is the listener's address family, as a plain integer."""
+    # PERFORMANCE: `socket.accept` takes twice as long, because it converts ints to enums.
+    return socket.socket(family, _STREAM, 0, listener._accept()[0])  # type: ignore[attr-defined]
+
+
+# --- connections ---------------------------------------------------------------------------------
+
+
+def is_plain(connection: socket.socket) -> bool:
+    """Return whether a socket's data may be read and written directly via its descriptor."""
+    return type(connection) is socket.socket
+
+
+def set_no_delay(connection: socket.socket, is_on: bool) -> None:
+    """Set TCP_NODELAY, unless the socket doesn't use TCP or has already been reset."""
+    with suppress(OSError):
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, is_on)
+
+
+def tune(connection: socket.socket, keepalive_s: int) -> None:
+    """Enable TCP_NODELAY, and configure TCP keepalive to detect dead peers."""
+    if is_unix(connection):
+        return
+    with suppress(OSError):
+        connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        connection.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, keepalive_s > 0)
+        if not keepalive_s or _KEEPALIVE_IDLE is None:
+            return
+        connection.setsockopt(socket.IPPROTO_TCP, _KEEPALIVE_IDLE, keepalive_s)
+        if hasattr(socket, "TCP_KEEPINTVL"):
+            interval_s = max(1, keepalive_s // _KEEPALIVE_PROBES)
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, interval_s)
+            connection.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPCNT, _KEEPALIVE_PROBES)
+
+
+def connect_blocking(host: str, port: int, timeout_s: float) -> socket.socket:
+    """Open a TCP connection without trio."""
+    return socket.create_connection((host, port), timeout_s)
+
+
+def adopt(descriptor: int) -> socket.socket:
+    """Take over a socket that was passed with `inheriting`. It isn't passed on to children."""
+    inherited = socket.socket(fileno=descriptor)
+    inherited.set_inheritable(False)
+    return inherited
+
+
+def divert(connection: socket.socket) -> tuple[socket.socket, socket.socket]:
+    """Reconnect a non-blocking socket object to a new local peer, under a new descriptor.
+
+    Returns a socket for the original connection, and the new peer.
+    """
+    own, peer = open_pair()
+    family = connection.family
+    original = socket.socket(family, _STREAM, 0, connection.detach())
+    # Windows has no dup2 for sockets. The object is reused because a subclass may hold TLS state.
+    socket.socket.__init__(connection, family, _STREAM, 0, own.detach())
+    connection.setblocking(False)
+    return original, peer
+
+
+class Placeholder(socket.socket):
+    """A socket that is always writable and never readable. It has no address to send data to."""
+
+    def __init__(self) -> None:
+        super().__init__(_PLACEHOLDER_FAMILY, socket.SOCK_DGRAM)
+
+
+# --- names and systemd ---------------------------------------------------------------------------
+
+
+def host_name() -> str:
+    """Return the name of this machine."""
+    return socket.gethostname()
+
+
+async def resolve(host: str) -> list[str]:
+    """Return the IPv4 addresses of a host, or its IPv6 addresses if there are none."""
+    found = await trio.socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
+    found = [each for each in found if each[0] == socket.AF_INET] or found
+    return [str(each[4][0]) for each in found]
+
+
+def notify_systemd(state: str) -> None:
+    """Send a state to systemd if it has asked for that. May raise OSError or UnsupportedError."""
+    address = os.environ.get("NOTIFY_SOCKET")
+    if address:
+        with _open_unix(socket.SOCK_DGRAM) as messenger:
+            messenger.sendto(state.encode(), "\0" + address[1:] if address[0] == "@" else address)
