@@ -1,0 +1,493 @@
+"""Other processes, and the load on the machine.
+
+A child from `start` never outlives this process, even if this process is killed while the child is
+paused. The child doesn't have to cooperate:
+
+* On Windows, the child is in a job object. The kernel kills the job when its only handle is closed.
+* Elsewhere, the child joins the process group of a shell that reads from a pipe. The shell kills
+  the group on EOF.
+
+Windows can't send signals to other processes. Instead, `stop` sets a named event, which a process
+that has called `accept_stop_requests` turns into a SIGTERM of its own.
+"""
+
+import contextlib
+import os
+import shlex
+import shutil
+import signal
+import subprocess
+import sys
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import IO, TYPE_CHECKING, Final, Protocol
+from weakref import WeakSet
+
+from . import USES_LINUX_FEATURES
+
+if TYPE_CHECKING:
+    import psutil
+
+#: A standard stream of a child, as `subprocess.Popen` accepts it.
+Stream = int | IO[bytes] | None
+#: Whether `limit_writes` works.
+CAN_LIMIT_WRITES: Final = USES_LINUX_FEATURES
+#: How long a child with `saves_data` may take to exit after its parent has.
+SAVE_TIMEOUT_S: Final = 10
+
+
+class Process(Protocol):
+    """The subset of the `subprocess.Popen` interface that is needed to manage a server."""
+
+    pid: int
+
+    @property
+    def returncode(self) -> int | None: ...
+
+    def poll(self) -> int | None: ...
+
+    def wait(self, timeout: float | None = None) -> int:
+        """Wait for the process to exit, or raise subprocess.TimeoutExpired."""
+
+    def terminate(self) -> None: ...
+
+    def kill(self) -> None: ...
+
+
+# --- any process, by its ID -----------------------------------------------------------------------
+
+
+def _family(pid: int) -> "list[psutil.Process]":
+    """Return a process and its descendants. On Windows, many programs are only launchers."""
+    import psutil
+
+    try:
+        process = psutil.Process(pid)
+        return [process, *process.children(recursive=True)]
+    except psutil.NoSuchProcess:
+        return []
+
+
+def _for_family(pid: int, action: "Callable[[psutil.Process], None]") -> None:
+    import psutil
+
+    for process in _family(pid):
+        try:
+            action(process)
+        except psutil.NoSuchProcess:
+            continue
+        except psutil.AccessDenied:
+            # Windows also denies access to a descendant that is exiting.
+            if process.pid == pid:
+                raise PermissionError(f"no permission to control process {pid}") from None
+
+
+def _send(pid: int, number: int) -> None:
+    with contextlib.suppress(ProcessLookupError):
+        os.kill(pid, number)
+
+
+def is_alive(pid: int) -> bool:
+    """Return whether a process is running or paused. A zombie doesn't count."""
+    if USES_LINUX_FEATURES:
+        try:
+            return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[0] != b"Z"
+        except (FileNotFoundError, ProcessLookupError):
+            return False
+    import psutil
+
+    try:
+        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False
+    except psutil.AccessDenied:
+        return True
+
+
+def pause(pid: int) -> None:
+    """Freeze a process, unless it has exited. On Windows, each call needs its own `resume`."""
+    if sys.platform == "linux" and USES_LINUX_FEATURES:
+        _send(pid, signal.SIGSTOP)
+    else:
+        _for_family(pid, lambda process: process.suspend())
+
+
+def resume(pid: int) -> None:
+    """Undo `pause`."""
+    if sys.platform == "linux" and USES_LINUX_FEATURES:
+        _send(pid, signal.SIGCONT)
+    else:
+        _for_family(pid, lambda process: process.resume())
+
+
+def resident_bytes(pid: int) -> int:
+    """Return the resident set size of a process."""
+    if sys.platform == "linux" and USES_LINUX_FEATURES:
+        return int(Path(f"/proc/{pid}/statm").read_bytes().split()[1]) * os.sysconf("SC_PAGE_SIZE")
+    import psutil
+
+    return psutil.Process(pid).memory_info().rss
+
+
+def cpu_seconds(pid: int) -> float:
+    """Return the user and system CPU time of all threads of a process."""
+    if sys.platform == "linux" and USES_LINUX_FEATURES:
+        import time
+
+        # This is the clock ID that clock_getcpuclockid(3) returns. /proc only has 10 ms resolution.
+        return time.clock_gettime(~pid << 3 | 2)
+    import psutil
+
+    times = psutil.Process(pid).cpu_times()
+    return times.user + times.system
+
+
+def main_thread_seconds(pid: int) -> float:
+    """Return the CPU time of a process's main thread on Linux, and of all threads elsewhere."""
+    if USES_LINUX_FEATURES:
+        return int(Path(f"/proc/{pid}/schedstat").read_bytes().split()[0]) / 1e9
+    return cpu_seconds(pid)
+
+
+def limit_writes(pid: int, *, is_limited: bool) -> None:
+    """Prevent a process and its children from writing files, or allow it again.
+
+    This requires CAN_LIMIT_WRITES. Only the soft limit is changed, because any user can raise it
+    again.
+    """
+    if sys.platform == "linux":
+        import resource
+
+        own, _ = resource.getrlimit(resource.RLIMIT_FSIZE)
+        try:
+            forked = Path(f"/proc/{pid}/task/{pid}/children").read_bytes().split()
+        except OSError:
+            # The process has exited, or the kernel doesn't provide this information.
+            forked = []
+        for each in (pid, *map(int, forked)):
+            with contextlib.suppress(ProcessLookupError):
+                _, hard = resource.prlimit(each, resource.RLIMIT_FSIZE)
+                resource.prlimit(each, resource.RLIMIT_FSIZE, (0 if is_limited else own, hard))
+
+
+def with_limited_writes(words: Sequence[str]) -> list[str]:
+    """Wrap a command so that `limit_writes` is in effect from its start."""
+    return ["/bin/sh", "-c", 'ulimit -S -f 0; exec "$@"', "sh", *words]
+
+
+# --- what differs on Windows ----------------------------------------------------------------------
+
+if sys.platform == "win32":
+    import threading
+    from functools import cache
+
+    from . import _windows_objects
+
+    #: Files can't be deleted until the processes that have them open are gone, hence the retries.
+    _REMOVER: Final = """
+import os, shutil, sys, time
+sys.stdin.buffer.readline()
+for _ in range(50):
+    shutil.rmtree(sys.argv[1], ignore_errors=True)
+    if not os.path.exists(sys.argv[1]):
+        break
+    time.sleep(0.1)
+"""
+    _CREATE_SUSPENDED: Final = 4
+    #: In a virtual environment, `sys.executable` only launches this, with another process ID.
+    _INTERPRETER: Final[str] = getattr(sys, "_base_executable", sys.executable)
+
+    def _stop_event(pid: int) -> str:
+        return f"Global\\clustrio-stop-{pid}"
+
+    @cache
+    def accept_stop_requests() -> None:
+        """Let `stop` raise SIGTERM in this process.
+
+        The signal wakes trio, but doesn't interrupt a blocking call such as `time.sleep`.
+        """
+        event, _ = _windows_objects.create_event(_stop_event(os.getpid()))
+
+        def relay() -> None:
+            while True:
+                _windows_objects.wait_for(event)
+                signal.raise_signal(signal.SIGTERM)
+
+        threading.Thread(target=relay, name="clustrio-stop", daemon=True).start()
+
+    def stop(pid: int) -> bool:
+        """Ask a process to exit, as SIGTERM does. Return False if it can't be asked."""
+        return _windows_objects.set_event(_stop_event(pid)) or any(
+            _windows_objects.set_event(_stop_event(each.pid)) for each in _family(pid)[1:]
+        )
+
+    def kill(pid: int) -> None:
+        """Kill a process, unless it has exited."""
+        _for_family(pid, lambda process: process.kill())
+
+    def split_command(text: str) -> list[str]:
+        """Split a command line into arguments. Backslashes are part of paths."""
+        return shlex.split(text.replace("\\", "\\\\"))
+
+    class _Leash:
+        """Kills a child and its descendants when it is closed, or when this process exits."""
+
+        def __init__(self, *, shares_terminal: bool, saves_data: bool) -> None:
+            self._job = _windows_objects.create_job()
+            self.group = None
+            # Suspend the child until it is in the job, or its own children could escape.
+            self.flags = _CREATE_SUSPENDED
+            if not shares_terminal:
+                self.flags |= subprocess.CREATE_NO_WINDOW | subprocess.CREATE_NEW_PROCESS_GROUP
+
+        def attach(self, pid: int) -> None:
+            import psutil
+
+            _windows_objects.add_to_job(self._job, pid)
+            psutil.Process(pid).resume()
+
+        def close(self) -> None:
+            _windows_objects.close(self._job)
+
+    def _without_launcher(
+        words: Sequence[str], environment: Mapping[str, str] | None
+    ) -> tuple[Sequence[str], Mapping[str, str] | None]:
+        """Bypass the launcher of a virtual environment, in the same way as `multiprocessing`."""
+        if words[0] != sys.executable or sys.executable == _INTERPRETER:
+            return words, environment
+        inherited = os.environ if environment is None else environment
+        return [_INTERPRETER, *words[1:]], {**inherited, "__PYVENV_LAUNCHER__": sys.executable}
+
+    def _start_remover(path: Path) -> subprocess.Popen[bytes]:
+        def attempt(flags: int) -> subprocess.Popen[bytes]:
+            return subprocess.Popen(
+                [_INTERPRETER, "-I", "-S", "-c", _REMOVER, str(path)],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                cwd=path.anchor,
+                creationflags=subprocess.DETACHED_PROCESS | flags,
+            )
+
+        try:
+            return attempt(subprocess.CREATE_BREAKAWAY_FROM_JOB)
+        except PermissionError:
+            # This process is in a job that its children can't leave.
+            return attempt(0)
+
+else:
+    #: The kernel sends SIGHUP to a group with a paused member when the group's parent exits.
+    _KILLER: Final = "trap '' HUP; read _; kill -s KILL 0"
+    _PATIENT_KILLER: Final = f"""
+trap '' HUP TERM; read pid; read _; kill -s TERM $pid; kill -s CONT $pid
+n=0; while kill -s 0 $pid && [ $((n += 1)) -le {SAVE_TIMEOUT_S} ]; do sleep 1; done; kill -s KILL 0
+"""
+    _OUTSIDE_KILLER: Final = "trap '' HUP; read pid; read _; kill -s KILL $pid"
+    #: Servers that haven't been killed yet may still create files, hence the retry.
+    _REMOVER: Final = """trap '' HUP; read _; rm -rf -- "$0" || { sleep 1; rm -rf -- "$0"; }"""
+    _WATCHERS: Final = WeakSet[subprocess.Popen[bytes]]()
+
+    def accept_stop_requests() -> None:
+        """Let `stop` raise SIGTERM in this process, which needs no preparation here."""
+
+    def stop(pid: int) -> bool:
+        """Ask a process to exit, with SIGTERM. Return False if it can't be asked."""
+        _send(pid, signal.SIGTERM)
+        return True
+
+    def kill(pid: int) -> None:
+        """Kill a process, unless it has exited."""
+        _send(pid, signal.SIGKILL)
+
+    def split_command(text: str) -> list[str]:
+        """Split a command line into arguments."""
+        return shlex.split(text)
+
+    def _start_watcher(script: str, name: str, *, is_alone: bool) -> subprocess.Popen[bytes]:
+        """Start a shell in a new process group. It reads EOF however this process exits."""
+        watcher = subprocess.Popen(
+            ["/bin/sh", "-c", script, name],
+            bufsize=0,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            cwd="/",
+            # A process can only join a group in its own session.
+            start_new_session=is_alone,
+            process_group=None if is_alone else 0,
+        )
+        _WATCHERS.add(watcher)
+        return watcher
+
+    def _disown_watchers() -> None:
+        """Close the pipes that a forked child has inherited, or they would delay the EOF."""
+        for watcher in [*_WATCHERS]:
+            assert watcher.stdin is not None
+            watcher.stdin.close()
+            watcher.returncode = 0
+
+    os.register_at_fork(after_in_child=_disown_watchers)
+
+    class _Leash:
+        """Kills a child and its descendants when it is closed, or when this process exits."""
+
+        def __init__(self, *, shares_terminal: bool, saves_data: bool) -> None:
+            script = _OUTSIDE_KILLER if shares_terminal else _KILLER
+            if saves_data:
+                script = _PATIENT_KILLER
+            self._needs_pid = script != _KILLER
+            self._watcher = _start_watcher(script, "clustrio-watcher", is_alone=shares_terminal)
+            self.group = None if shares_terminal else self._watcher.pid
+            self.flags = 0
+
+        def attach(self, pid: int) -> None:
+            assert self._watcher.stdin is not None
+            if self._needs_pid:
+                self._watcher.stdin.write(b"%d\n" % pid)
+
+        def close(self) -> None:
+            if self._watcher.returncode is None:
+                # macOS reports a group that only has zombies as a permission error.
+                with contextlib.suppress(ProcessLookupError, PermissionError):
+                    os.killpg(self._watcher.pid, signal.SIGKILL)
+                self._watcher.communicate()
+
+    def _without_launcher(
+        words: Sequence[str], environment: Mapping[str, str] | None
+    ) -> tuple[Sequence[str], Mapping[str, str] | None]:
+        return words, environment
+
+    def _start_remover(path: Path) -> subprocess.Popen[bytes]:
+        return _start_watcher(_REMOVER, str(path), is_alone=True)
+
+
+# --- children -------------------------------------------------------------------------------------
+
+
+class Child(subprocess.Popen[bytes]):
+    """A process from `start`. Once it is known to have exited, its descendants are killed."""
+
+    _leashes: list[_Leash]
+
+    def poll(self) -> int | None:
+        code = super().poll()
+        if code is not None:
+            self._release()
+        return code
+
+    def wait(self, timeout: float | None = None) -> int:
+        code = super().wait(timeout)
+        self._release()
+        return code
+
+    def terminate(self) -> None:
+        """Ask the process to exit. On Windows, kill it if it doesn't accept stop requests."""
+        if self.poll() is None and not stop(self.pid):
+            self.kill()
+
+    def kill(self) -> None:
+        """Kill the process."""
+        if self.poll() is None:
+            kill(self.pid)
+
+    def _release(self) -> None:
+        # `pop` is atomic, so only one thread closes the leash.
+        with contextlib.suppress(IndexError):
+            self._leashes.pop().close()
+
+
+def start(
+    words: Sequence[str],
+    *,
+    directory: Path | None = None,
+    environment: Mapping[str, str] | None = None,
+    stdin: Stream = subprocess.DEVNULL,
+    stdout: Stream = None,
+    stderr: Stream = None,
+    shares_terminal: bool = False,
+    saves_data: bool = False,
+) -> Child:
+    """Start a process that is killed when this one exits. May raise OSError, like `Popen`.
+
+    shares_terminal: let the child use the terminal, receive Ctrl-C and inherit descriptors, as if a
+        shell had started it. By default, Ctrl-C doesn't reach the child.
+    saves_data: when this process exits, send SIGTERM first and wait for SAVE_TIMEOUT_S. Windows
+        always kills the child immediately.
+    """
+    words, environment = _without_launcher(words, environment)
+    leash = _Leash(shares_terminal=shares_terminal, saves_data=saves_data)
+    with contextlib.ExitStack() as undo:
+        undo.callback(leash.close)
+        child = Child(
+            words,
+            cwd=directory,
+            env=environment,
+            stdin=stdin,
+            stdout=stdout,
+            stderr=stderr,
+            close_fds=not shares_terminal,
+            process_group=leash.group,
+            creationflags=leash.flags,
+        )
+        child._leashes = []
+        undo.callback(child.wait)
+        undo.callback(child.kill)
+        leash.attach(child.pid)
+        child._leashes.append(leash)
+        undo.pop_all()
+    return child
+
+
+class DirectoryRemover:
+    """Removes a directory when `remove` is called or when this process exits, even if killed."""
+
+    def __init__(self, path: Path) -> None:
+        self._path = path
+        self._watcher = _start_remover(path)
+
+    def remove(self) -> None:
+        """Remove the directory now. This method is idempotent."""
+        shutil.rmtree(self._path, ignore_errors=True)
+        if self._watcher.returncode is None:
+            if not self._path.exists():
+                self._watcher.kill()
+            # Otherwise, the watcher retries: on Windows, a virus scanner may have a file open.
+            self._watcher.communicate(b"\n")
+
+
+# --- the machine ----------------------------------------------------------------------------------
+
+
+def core_count() -> int:
+    """Return the number of CPUs that this process may use."""
+    if sys.platform == "linux" and USES_LINUX_FEATURES:
+        return len(os.sched_getaffinity(0))
+    return os.cpu_count() or 1
+
+
+def load() -> float:
+    """Return the one-minute load average, or the number of runnable processes if higher.
+
+    Only Linux reports the latter. Windows has no load average, so the result is 0.
+    """
+    if sys.platform == "win32":
+        return 0.0
+    average = os.getloadavg()[0]
+    with contextlib.suppress(OSError):
+        if USES_LINUX_FEATURES:
+            running = Path("/proc/loadavg").read_bytes().split()[3].partition(b"/")[0]
+            return max(average, float(running))
+    return average
+
+
+def free_memory_bytes() -> int | None:
+    """Return the machine's available memory, or None if the system doesn't report it."""
+    if not USES_LINUX_FEATURES:
+        import psutil
+
+        return psutil.virtual_memory().available
+    with contextlib.suppress(OSError):
+        for line in Path("/proc/meminfo").read_bytes().splitlines():
+            if line.startswith(b"MemAvailable:"):
+                return int(line.split()[1]) * 1024
+    return None
