@@ -8,6 +8,7 @@ import gc
 import os
 import re
 import signal
+import zlib
 from pathlib import Path
 
 import pytest
@@ -44,7 +45,7 @@ _POSIX_MODULE = re.compile(rb"^pytestmark = (\[[^]]*)?pytest\.mark\.posix\b", re
 #: Every test in these directories is marked `posix`.
 _POSIX_DIRECTORIES = [Path(__file__).parent / name for name in ("deploy", "sim/nodes")]
 #: pytest puts a test's ID in an environment variable, which Windows limits to 32,767 characters.
-_PARAMETER_ID_MAX = 500
+_ID_MAX = 2000
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -138,13 +139,8 @@ def _is_in_posix_directory(path: Path) -> bool:
 def pytest_itemcollected(item: pytest.Item) -> None:
     if _is_in_posix_directory(item.path):
         item.add_marker(pytest.mark.posix)
-
-
-def pytest_make_parametrize_id(val: object) -> str | None:
-    """Shorten the IDs of very long parameters."""
-    if isinstance(val, str | bytes) and len(val) > _PARAMETER_ID_MAX:
-        return f"{val[:40]!a}...{len(val)}"
-    return None
+    if len(item.nodeid) > _ID_MAX:
+        item._nodeid = f"{item.nodeid[:200]}...{zlib.crc32(item.nodeid.encode()):08x}]"
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
