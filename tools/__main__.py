@@ -1,19 +1,20 @@
 """The `clustrio` command, which dispatches to its subcommands.
 
 A subcommand is a lazily imported module that defines `make_parser()` and `main(arguments) -> exit
-code`. Unhandled OS errors are reported as a message instead of a traceback. The exit code is 0 on
-success, 1 on failure and 2 for a usage error; a subcommand's `--help` lists any codes of its own.
+code`. Unhandled OS errors and features that this system doesn't support are reported as a message
+instead of a traceback. The exit code is 0 on success, 1 on failure and 2 for a usage error; a
+subcommand's `--help` lists any codes of its own.
 """
 
-import os
 import sys
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from importlib import import_module
 from typing import Final
 
 from attrs import frozen
 
 from .. import __version__
+from ..node.platforms import UnsupportedError, terminal
 
 USAGE: Final = 2
 #: The exit code that shells report for a program interrupted by Ctrl-C.
@@ -119,12 +120,34 @@ def help_text() -> str:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the `clustrio` command and return its exit code."""
     words = list(sys.argv[1:] if arguments is None else arguments)
+    terminal.prepare_streams()
+    try:
+        try:
+            return _dispatch(words)
+        finally:
+            # If this were left until exit, Python would complain about a closed pipe.
+            if sys.stdout is not None:
+                sys.stdout.flush()
+    except KeyboardInterrupt:
+        return INTERRUPTED
+    except BrokenPipeError:
+        terminal.discard_output()
+        return 1
+    except (OSError, UnsupportedError) as failure:
+        from .common.parsing import reason
+
+        text = reason(failure) if isinstance(failure, OSError) else failure
+        print(" ".join(["clustrio", *words[:1]]) + f": {text}", file=sys.stderr)
+        return 1
+
+
+def _dispatch(words: Sequence[str]) -> int:
     if not words:
         print(help_text(), file=sys.stderr)
         return USAGE
     first, *rest = words
     if first == "help" and rest:
-        return main([*rest, "--help"])
+        return _dispatch([*rest, "--help"])
     if first in ("-h", "--help", "help"):
         print(help_text())
         return 0
@@ -139,24 +162,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
         print(f"clustrio: unknown subcommand {first!r}.{hint}", file=sys.stderr)
         return USAGE
     module = import_module(subcommand.module, __package__)
-    return _guarded(first, module.main, [*subcommand.words, *rest])
-
-
-def _guarded(name: str, run: Callable[[Sequence[str]], int], words: Sequence[str]) -> int:
-    """Run a subcommand, converting Ctrl-C and unhandled OS errors to exit codes."""
-    try:
-        return run(words)
-    except KeyboardInterrupt:
-        return INTERRUPTED
-    except BrokenPipeError:
-        # The reader closed the pipe. Redirect stdout, or flushing it at exit would fail again.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
-        return 1
-    except OSError as failure:
-        from .common.parsing import reason
-
-        print(f"clustrio {name}: {reason(failure)}", file=sys.stderr)
-        return 1
+    code: int = module.main([*subcommand.words, *rest])
+    return code
 
 
 if __name__ == "__main__":

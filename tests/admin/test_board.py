@@ -1,9 +1,12 @@
 """The live view: what fits into which terminal, and what keys do. No cluster is needed."""
 
+import threading
+
 import pytest
+from prompt_toolkit.input import create_pipe_input
 
 from clustrio.tools.admin.dashboard import Board, Row, sparkline
-from clustrio.tools.admin.keyboard import names_of
+from clustrio.tools.admin.keyboard import Keyboard
 from clustrio.tools.admin.screen import plain
 from clustrio.tools.observe.plans import NodePlan
 
@@ -129,7 +132,20 @@ def test_bars_follow_the_values() -> None:
     ],
 )
 def test_bytes_of_a_terminal_are_keys(data: bytes, names: list[str]) -> None:
-    assert list(names_of(data)) == names
+    assert keys_of(data) == names
+
+
+def keys_of(data: bytes) -> list[str]:
+    wake = threading.Event()
+    with create_pipe_input() as source:
+        source.send_bytes(data)
+        wake.set()
+        return Keyboard(source).wait_for_keys(60, wake)
+
+
+def test_ctrl_c_interrupts_although_the_terminal_is_raw() -> None:
+    with pytest.raises(KeyboardInterrupt):
+        keys_of(b"\x03")
 
 
 def test_a_plan_is_shown_whole_and_brings_its_keys() -> None:

@@ -129,6 +129,7 @@ def test_what_is_declared_late_works_as_well(url: str) -> None:
 
 
 @pytest.mark.filterwarnings("ignore:.*fork:DeprecationWarning")
+@pytest.mark.posix
 def test_a_forked_process_opens_connections_of_its_own() -> None:
     with start_clustrio() as server, open_blocking(f"redis://127.0.0.1:{server.port}") as cache:
 

@@ -277,6 +277,7 @@ os._exit(0)
 """
 
 
+@pytest.mark.posix
 def test_a_child_process_drops_the_local_copies_of_async_functions(tmp_path: Path) -> None:
     # The child would never hear of changes, since they are reported to its parent's connection.
     output = subprocess.check_output([sys.executable, "-c", FORKED], text=True, cwd=tmp_path)
@@ -337,6 +338,7 @@ def test_a_disabled_cache_calls_the_function(memory: Cache) -> None:
     assert count() == 1
 
 
+@pytest.mark.posix
 def test_a_unix_socket() -> None:
     # The path of `tmp_path` may be too long for a socket.
     with TemporaryDirectory() as directory:

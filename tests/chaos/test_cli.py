@@ -1,5 +1,6 @@
 """The command as its users call it, where nothing runs."""
 
+import sys
 from pathlib import Path
 
 import pytest
@@ -61,7 +62,8 @@ def test_a_broken_history_is_no_verdict(tmp_path: Path, capsys: pytest.CaptureFi
 
 def test_a_program_of_ones_own_runs_beside(tmp_path: Path) -> None:
     """It finds the cluster, and its exit code is kept."""
-    companion = Companion(["sh", "-c", f"echo $REDIS_URL > {tmp_path}/url; exit 3"])
+    code = "import os, sys; print(os.environ['REDIS_URL'], file=open(sys.argv[1], 'w')); exit(3)"
+    companion = Companion([sys.executable, "-c", code, str(tmp_path / "url")])
     with companion.running("redis://here"):
         pass
     assert companion.exit_code == 3

@@ -150,22 +150,45 @@ def test_without_a_node_there_is_a_way_out(capfd: pytest.CaptureFixture[str]) ->
     assert "clustrio up" in capfd.readouterr().err
 
 
+#: Simulates Ctrl-C when its input ends. As on Windows, this doesn't interrupt system calls.
+INTERRUPTIBLE = """
+import _thread, os, signal, sys, threading
+from clustrio.tools.cli.cli import main
+signal.signal(signal.SIGINT, signal.default_int_handler)
+threading.Thread(target=lambda: (os.read(0, 1), _thread.interrupt_main()), daemon=True).start()
+sys.exit(main(sys.argv[1:]))
+"""
+
+
 @pytest.mark.parametrize("words", [["SUBSCRIBE", "news"], ["MONITOR"]])
 def test_it_listens_until_ctrl_c(cluster: LocalCluster, words: list[str]) -> None:
     node = cluster.nodes[0]
     process = subprocess.Popen(
-        [sys.executable, "-m", "clustrio", "cli", "-p", str(node.port), *words],
+        [sys.executable, "-c", INTERRUPTIBLE, "-p", str(node.port), *words],
+        stdin=subprocess.PIPE,
         stdout=subprocess.PIPE,
         text=True,
-        preexec_fn=lambda: signal.signal(signal.SIGINT, signal.default_int_handler),
     )
+    assert process.stdin is not None
     assert process.stdout is not None
     with process.stdout as lines:
         assert next(lines) in ("subscribe\n", "OK\n")
         node.call("PUBLISH", "news", "hello")
         assert any("hello" in line for line in lines)
-        process.send_signal(signal.SIGINT)
+        process.stdin.close()
         assert process.wait(30) == 0
+
+
+def test_pipes_carry_bytes_unchanged_and_may_be_closed_early(cluster: LocalCluster) -> None:
+    command = [sys.executable, "-m", "clustrio", "cli", "-p", str(cluster.nodes[0].port)]
+    value = "é●".encode() + b"\xff\x1a"
+    lines = b'\xef\xbb\xbfSET piped "%b\\n"\r\nGET piped\r\n' % value
+    assert subprocess.check_output(command, input=lines) == b"OK\n%b\n\n" % value
+    reader, writer = os.pipe()
+    os.close(reader)
+    with open(writer, "wb") as pipe:
+        done = subprocess.run([*command, "GET", "piped"], stdout=pipe, stderr=subprocess.PIPE)
+    assert (done.returncode, done.stderr) == (1, b"")
 
 
 def test_the_prompt_survives_errors_and_lost_nodes(

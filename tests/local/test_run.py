@@ -12,6 +12,7 @@ import pytest
 
 from clustrio.tools.__main__ import main
 
+from ..support.platforms import IS_LINUX
 from ..support.waiting import PATIENCE_S
 
 RUN: Final = (sys.executable, "-m", "clustrio", "run")
@@ -50,6 +51,7 @@ def test_the_command_gets_a_server_and_decides_the_exit_code(
 
 
 @pytest.mark.slow
+@pytest.mark.posix
 def test_signals_are_forwarded_while_the_server_keeps_running() -> None:
     code = """
 signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGUSR1])
@@ -70,7 +72,8 @@ sys.stdin.read()
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@pytest.mark.posix
+@pytest.mark.skipif(not IS_LINUX, reason="reads /proc")
 def test_a_signal_is_forwarded_even_if_it_does_not_interrupt_the_wait() -> None:
     command = [*RUN, *python("print('ready', flush=True); sys.stdin.read()")]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as process:
@@ -83,6 +86,7 @@ def test_a_signal_is_forwarded_even_if_it_does_not_interrupt_the_wait() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.posix
 def test_a_signal_during_the_start_cleans_up() -> None:
     program = """if True:
         import signal

@@ -13,10 +13,13 @@ from pathlib import Path
 
 import pytest
 
+from clustrio.node.platforms import children
+from clustrio.node.platforms.shell import quote
 from clustrio.tools.common.wire import Caller, CallError
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.server import Server
 
+from ..support.platforms import IS_WINDOWS, kill_process
 from ..support.waiting import wait_for
 
 pytestmark = pytest.mark.slow
@@ -50,7 +53,7 @@ class Shell:
             stdout=subprocess.PIPE,
             text=True,
             # Shells have their background jobs ignore Ctrl-C, these tests perhaps among them.
-            preexec_fn=partial(signal.signal, signal.SIGINT, signal.SIG_DFL),
+            preexec_fn=None if IS_WINDOWS else partial(signal.signal, signal.SIGINT, signal.SIG_DFL),
         )
 
 
@@ -84,7 +87,7 @@ def test_a_single_server_is_shown_followed_and_keeps_its_data(shell: Shell) -> N
     with subprocess.Popen(follow, env=shell.environment, stdout=subprocess.PIPE, text=True) as logs:
         assert logs.stdout is not None
         assert "Ready to accept connections" in logs.stdout.readline()
-        assert f"clustrio up --single --dir {data}" in shell.run("down").stderr
+        assert f"clustrio up --single --dir {quote(str(data))}" in shell.run("down").stderr
         assert "bye bye" in logs.stdout.read()
     with Server(data) as server:
         assert server.client().mget("a", "b") == [b"1", b"2"]
@@ -155,13 +158,15 @@ def test_a_cluster_is_left_running_shown_and_ended(shell: Shell) -> None:
 def test_a_supervisor_that_was_killed_is_no_cluster_any_more(shell: Shell) -> None:
     assert shell.run("up", "--detach", "--primaries", "1", "--replicas", "0").returncode == 0
     (state,) = json.loads(shell.run("status", "--json").stdout)
-    os.kill(state["supervisor_pid"], signal.SIGKILL)
+    kill_process(state["supervisor_pid"])
+    wait_for(lambda: not children.is_alive(state["supervisor_pid"]))
     assert "no cluster" in shell.run("status").stderr
     assert not Path(state["directory"]).exists()
     assert shell.run("up", "--detach", "--primaries", "1", "--replicas", "0").returncode == 0
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
+@pytest.mark.posix
 def test_a_watched_cluster_ends_with_its_watcher(shell: Shell, number: signal.Signals) -> None:
     process = shell.watch("--primaries", "1")
     assert process.stdout is not None
@@ -219,7 +224,7 @@ def test_a_watcher_that_was_killed_leaves_no_process_port_or_file(
         finally:
             process.kill()
             process.wait(30)
-    wait_for(lambda: not any(Path(f"/proc/{pid}").exists() for pid in pids))
+    wait_for(lambda: not any(map(children.is_alive, pids)))
     wait_for(lambda: not has_node_files(shell.directory))
     for node in nodes:
         with socket.socket() as probe:
@@ -281,7 +286,7 @@ def test_real_servers_and_ours_make_one_cluster(shell: Shell) -> None:
     [
         (("--mix",), 2, "--mix needs --server"),
         (("--fresh",), 2, "--fresh needs --dir"),
-        (("--dir", "/proc/no"), 1, "cannot write to /proc/no"),
+        (("--dir", f"{__file__}/no"), 1, "cannot write to "),
         (("--port", "many"), 2, "--port"),
         (("--set", "nonsense"), 2, "DIRECTIVE=VALUE"),
         (("--primaries", "0"), 1, "1 to 1000 primaries"),

@@ -5,6 +5,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from clustrio.node.platforms import terminal
 from clustrio.tools.common.web import can_be_seen
 from clustrio.tools.dev.browser import CHROMIUM, Browser
 from clustrio.tools.laboratory.control.port import ControlPort
@@ -198,8 +199,7 @@ def test_the_token_leaves_the_address_bar_and_other_windows_get_nothing(
 
 def test_a_browser_opens_only_where_there_is_a_screen() -> None:
     screen = {"DISPLAY": ":0"}
-    assert can_be_seen(screen, "linux", is_terminal=True)
-    assert can_be_seen({}, "darwin", is_terminal=True)
-    assert not can_be_seen({}, "linux", is_terminal=True)
-    assert not can_be_seen(screen, "linux", is_terminal=False)
-    assert not can_be_seen({**screen, "CI": "true"}, "linux", is_terminal=True)
+    assert can_be_seen(screen, is_terminal=True)
+    assert can_be_seen({}, is_terminal=True) == terminal.ALWAYS_HAS_DISPLAY
+    assert not can_be_seen(screen, is_terminal=False)
+    assert not can_be_seen({**screen, "CI": "true"}, is_terminal=True)

@@ -6,7 +6,6 @@ and 2 on a usage error.
 """
 
 import argparse
-import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
@@ -14,6 +13,7 @@ from typing import Final, Protocol
 
 from attrs import frozen
 
+from ...node.platforms import terminal
 from ...slots.plan_moves import PlanError
 from ..common.parsing import Parser, did_you_mean
 from .failures import AdminError, UsageError
@@ -145,7 +145,5 @@ def run_reported(
         again = "run the same command again, or run 'clustrio cluster fix'; no data was lost"
         screen.fail(name, AdminError("interrupted", again))
     except BrokenPipeError:
-        # The reader closed the pipe. Redirect stdout so that flushing it at exit doesn't fail
-        # again.
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
+        terminal.discard_output()
     return 1

@@ -13,10 +13,11 @@ have started, migrations no longer affect them.
 import threading
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor, as_completed
+from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Final, TypeVar
 
+from ..common.interrupts import CHECK_S
 from ...slots.hashing import SLOT_COUNT
 from .connection import Connection
 from .failures import AdminError, UnreachableError
@@ -159,8 +160,11 @@ def side_by_side(transfers: Sequence[Transfer], work: Callable[[Transfer], T]) -
     with ThreadPoolExecutor(len(transfers)) as pool:
         futures = [pool.submit(work, transfer) for transfer in transfers]
         try:
-            for future in as_completed(futures):
-                future.result()
+            pending = set(futures)
+            while pending:
+                done, pending = wait(pending, CHECK_S, FIRST_EXCEPTION)
+                for future in done:
+                    future.result()
         except BaseException:
             for transfer in transfers:
                 transfer.abandoned.set()

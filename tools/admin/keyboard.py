@@ -4,74 +4,76 @@ The terminal mode is changed while keys are being read, and restored afterwards.
 """
 
 import contextlib
-import os
-import select
 import sys
-import termios
-import tty
-from collections.abc import Iterator
+import threading
+import time
+from collections.abc import Iterable, Iterator
 from typing import Final
 
-_SEQUENCES: Final = {
-    b"\x1b[A": "up",
-    b"\x1b[B": "down",
-    b"\x1bOA": "up",
-    b"\x1bOB": "down",
-    b"\x1b[5~": "page up",
-    b"\x1b[6~": "page down",
-    b"\x1b": "escape",
-    b"\r": "enter",
-    b"\n": "enter",
-    b"\x7f": "backspace",
-    b"\x08": "backspace",
+from prompt_toolkit.input import Input, create_input
+from prompt_toolkit.key_binding import KeyPress
+from prompt_toolkit.keys import Keys
+
+#: No system call can wait for both a Windows console and a thread, so the terminal is polled.
+_POLL_S: Final = 0.03
+_NAMES: Final[dict[str, str]] = {
+    Keys.Up: "up",
+    Keys.Down: "down",
+    Keys.PageUp: "page up",
+    Keys.PageDown: "page down",
+    Keys.Escape: "escape",
+    Keys.Enter: "enter",
+    Keys.ControlJ: "enter",
+    Keys.Backspace: "backspace",
 }
 
 
-def names_of(data: bytes) -> Iterator[str]:
-    """Parse terminal input, yielding a key name or a character for each key press."""
-    while data:
-        found = max((each for each in _SEQUENCES if data.startswith(each)), key=len, default=b"")
-        if found == b"\x1b" and data[1:2] in (b"[", b"O"):
-            # Discard the input at an unsupported escape sequence.
-            return
-        if found:
-            yield _SEQUENCES[found]
-            data = data[len(found) :]
-            continue
-        letter = data.decode(errors="ignore")[:1]
-        if letter.isprintable() and letter:
-            yield letter
-        data = data[len(letter.encode()) or 1 :]
+def names_of(presses: Iterable[KeyPress]) -> Iterator[str]:
+    """Yield a key name or a character for each key press. Raise KeyboardInterrupt for Ctrl-C."""
+    for press in presses:
+        if press.key == Keys.ControlC:
+            raise KeyboardInterrupt
+        if press.key in _NAMES:
+            yield _NAMES[press.key]
+        elif press.key == Keys.BracketedPaste or not isinstance(press.key, Keys):
+            # On Windows, text and Enter count as pasted if they arrive together.
+            letters = ("enter" if letter in "\r\n" else letter for letter in press.data)
+            yield from filter(str.isprintable, letters)
+
+
+class Keyboard:
+    """The keys of a terminal."""
+
+    def __init__(self, source: Input | None) -> None:
+        self._source = source
+
+    def wait_for_keys(self, timeout_s: float, wake: threading.Event) -> list[str]:
+        """Wait for key presses and return them. Return early if `wake` is set, and clear it."""
+        deadline_s = time.monotonic() + timeout_s
+        while True:
+            is_woken = wake.wait(_POLL_S)
+            if is_woken:
+                wake.clear()
+            keys = self._read()
+            if keys or is_woken or time.monotonic() >= deadline_s:
+                return keys
+
+    def _read(self) -> list[str]:
+        if self._source is None:
+            return []
+        # A terminal sends a whole sequence at a time, so a trailing escape is the Escape key.
+        presses = [*self._source.read_keys(), *self._source.flush_keys()]
+        if self._source.closed:
+            # Once the terminal is gone, there is no other way to quit.
+            return ["q"]
+        return list(names_of(presses))
 
 
 @contextlib.contextmanager
-def single_keys() -> Iterator[None]:
-    """Put the terminal in cbreak mode, so that single keys can be read without echo."""
+def single_keys() -> Iterator[Keyboard]:
+    """Put the terminal in raw mode, so that single keys can be read without echo."""
     if not sys.stdin.isatty():
-        yield
+        yield Keyboard(None)
         return
-    before = termios.tcgetattr(sys.stdin)
-    tty.setcbreak(sys.stdin)
-    try:
-        yield
-    finally:
-        termios.tcsetattr(sys.stdin, termios.TCSADRAIN, before)
-
-
-def wait_for_keys(timeout_s: float, wake: int) -> list[str]:
-    """Wait for key presses and return them. Return early if `wake` becomes readable."""
-    # Use poll(), because select() is limited to 1024 file descriptors and `clustrio up` may have
-    # more.
-    poller = select.poll()
-    poller.register(wake, select.POLLIN)
-    keyboard = sys.stdin.fileno() if sys.stdin.isatty() else None
-    if keyboard is not None:
-        poller.register(keyboard, select.POLLIN)
-    ready = [descriptor for descriptor, _ in poller.poll(timeout_s * 1000)]
-    if wake in ready:
-        os.read(wake, 4096)
-    if keyboard not in ready:
-        return []
-    data = os.read(keyboard, 1024)
-    # Treat EOF as "q": once the terminal is gone, there is no other way to quit.
-    return list(names_of(data)) if data else ["q"]
+    with contextlib.closing(create_input()) as source, source.raw_mode():
+        yield Keyboard(source)

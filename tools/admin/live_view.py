@@ -5,7 +5,6 @@ the drawing thread, so the dashboard stays responsive even if a node hangs.
 """
 
 import contextlib
-import os
 import shutil
 import sys
 import threading
@@ -24,7 +23,7 @@ from ..observe.plans import NodePlan
 from ..observe.sentences import sentence
 from .dashboard import Board, Row
 from .failures import AdminError
-from .keyboard import single_keys, wait_for_keys
+from .keyboard import Keyboard, single_keys
 from .load_samples import Sample, look_at, plan_in
 from .node_states import take_picture
 from .screen import Json
@@ -53,7 +52,7 @@ class LiveView:
         self._control = control
         self._board = Board(control is not None, notes)
         self._news: SimpleQueue[Callable[[], None]] = SimpleQueue()
-        self._wake_reader, self._wake_writer = os.pipe()
+        self._has_news = threading.Event()
         self._end = threading.Event()
         self.looks = 0
 
@@ -62,19 +61,19 @@ class LiveView:
         tasks = [self._look_for_ever, *([self._hear] if self._control else [])]
         for task in tasks:
             threading.Thread(target=task, daemon=True).start()
-        with ThreadPoolExecutor(1) as actor, _whole_screen(), single_keys():
+        with ThreadPoolExecutor(1) as actor, _whole_screen(), single_keys() as keyboard:
             with contextlib.suppress(KeyboardInterrupt):
                 while not self._board.is_over and (count is None or self.looks < count):
-                    self._turn(actor)
+                    self._turn(actor, keyboard)
             self._end.set()
         return self.looks
 
-    def _turn(self, actor: ThreadPoolExecutor) -> None:
+    def _turn(self, actor: ThreadPoolExecutor, keyboard: Keyboard) -> None:
         width, height = shutil.get_terminal_size()
         lines = "\033[K\r\n".join(self._board.lines(width, height))
         sys.stdout.write(f"\033[H{lines}\033[K\033[J")
         sys.stdout.flush()
-        for key in wait_for_keys(_REDRAW_S, self._wake_reader):
+        for key in keyboard.wait_for_keys(_REDRAW_S, self._has_news):
             order = self._board.press(key)
             if order is not None:
                 actor.submit(self._act, *order)
@@ -84,7 +83,7 @@ class LiveView:
     def _post(self, change: Callable[[], None]) -> None:
         """Schedule a callback to run in the drawing thread."""
         self._news.put(change)
-        os.write(self._wake_writer, b".")
+        self._has_news.set()
 
     # --- background threads -----------------------------------------------------------------------
 

@@ -17,6 +17,7 @@ from urllib.parse import unquote, urlsplit
 from attrs import evolve
 
 from ...node.http.conversation import RefusalError, Request, Response
+from ...node.platforms import detaching
 from ...slots.address import Address
 from ..admin.cli import run_reported
 from ..admin.failures import AdminError, UsageError
@@ -156,8 +157,7 @@ def _serve(view: DataView, options: argparse.Namespace) -> None:
             return
         print(f"{port.page}\nBrowsing {view.nodes.seeds[0]}. Press Ctrl-C to stop.", flush=True)
         open_if_seen(port.page)
-        while True:
-            signal.pause()
+        detaching.wait_for_interrupt()
 
 
 def _overview(view: DataView, screen: Screen) -> dict[str, Json]:

@@ -34,6 +34,7 @@ import anyio.from_thread
 import trio
 from attrs import frozen
 
+from ...node.platforms import forking
 from ...node.sources.declaring import SourceFunction
 from ...node.sources.durations import Duration
 from .batches import for_each
@@ -239,7 +240,7 @@ def _abandon_loops() -> None:
         loop.abandon()
 
 
-os.register_at_fork(after_in_child=_abandon_loops)
+forking.register_at_fork(after_in_child=_abandon_loops)
 
 
 class BlockingCached(Generic[P, R]):

@@ -11,6 +11,7 @@ from typing import Final
 
 import anyio
 
+from ...node.platforms import forking
 from ...node.config import Config
 from ...node.dispatch.session import Session
 from ...node.machine import Machine
@@ -23,7 +24,7 @@ _LOG: Final = logging.getLogger("clustrio.cache.memory")
 _TICK_S: Final = 0.1
 _LOCK: Final = threading.RLock()
 # A child process must not inherit a node that is in the middle of a command.
-os.register_at_fork(
+forking.register_at_fork(
     before=_LOCK.acquire, after_in_parent=_LOCK.release, after_in_child=_LOCK.release
 )
 

@@ -15,6 +15,7 @@ from weakref import WeakSet
 import anyio
 from attrs import field, frozen
 
+from ...node.platforms import forking
 from .errors import LOG, CacheError
 from .event_loops import EarlyTasks, EventLoop, call_soon, current_loop, is_closed, start_detached
 from .single_flight import Flights
@@ -173,7 +174,7 @@ def _abandon_caches() -> None:
         cache.abandon()
 
 
-os.register_at_fork(after_in_child=_abandon_caches)
+forking.register_at_fork(after_in_child=_abandon_caches)
 
 
 class PerOpening(Generic[T]):

@@ -15,6 +15,7 @@ import anyio
 import hiredis
 from attrs import define, evolve, field
 
+from ...node.platforms import sockets
 from ...node.client.channel import Command, Reply
 from ...node.client.exchange import Done, Exchange, Send
 from ...node.client.topology import Topology
@@ -87,6 +88,8 @@ def parsed(url: str) -> tuple[Address, Login]:
         raise ValueError(
             f"invalid URL {shown}: use redis://HOST:PORT, rediss:// for TLS, or unix:///PATH"
         )
+    if path and not sockets.HAS_UNIX_SOCKETS:
+        raise ValueError(f"cannot use {shown}: this system has no Unix sockets, so use redis://")
     # As in redis-py, the query takes precedence over the path.
     database = parse_qs(parts.query).get("db", ["" if path else parts.path.strip("/")])[0]
     if database and not database.isdecimal():

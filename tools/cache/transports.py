@@ -5,13 +5,19 @@ Data that the kernel doesn't accept immediately is buffered and sent by `drain`,
 running.
 """
 
+import asyncio
 import os
 import socket
 import ssl
-from collections.abc import Awaitable, Callable
+from asyncio.proactor_events import BaseProactorEventLoop
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager
 from typing import Final, Protocol
 
 import anyio
+
+from ...node.platforms import sockets
+from .event_loops import current_loop
 
 #: The Happy Eyeballs delay: how long to wait for one address before also trying the next.
 _HEAD_START_S: Final = 0.25
@@ -74,16 +80,62 @@ class SocketWire:
                 continue
 
     async def _ready(self, wait: Callable[[socket.socket], Awaitable[None]]) -> None:
+        self._check_open()
+        await wait(self._socket)
+
+    def _check_open(self) -> None:
         # Otherwise, trio would register a waiter for descriptor -1, and reject later ones as busy.
         if self._socket.fileno() < 0:
             raise anyio.ClosedResourceError
-        await wait(self._socket)
 
     def close(self) -> None:
         """Close the connection. Pending calls fail with an error."""
         if self._socket.fileno() >= 0:
             anyio.notify_closing(self._socket)
             self._socket.close()
+
+
+class ProactorWire(SocketWire):
+    """A TCP connection for asyncio's default loop on Windows, which can't wait for readiness.
+
+    anyio emulates that with a thread that calls select(). Closing a socket at the wrong moment
+    makes that call fail, which ends the thread for the whole process.
+    """
+
+    def __init__(self, connected: socket.socket) -> None:
+        super().__init__(connected)
+        self._loop = asyncio.get_running_loop()
+
+    async def drain(self) -> None:
+        """Send buffered data, until cancelled."""
+        while True:
+            await self._has_rest.wait()
+            while data := bytes(self._rest[:_CHUNK_BYTES]):
+                with self._while_open():
+                    await self._loop.sock_sendall(self._socket, data)
+                del self._rest[: len(data)]
+            self._has_rest = anyio.Event()
+
+    async def receive(self) -> bytes:
+        """Wait for data and return it. After a cancellation, the connection must be closed."""
+        # The loop doesn't yield if data has already arrived, which could starve other tasks.
+        await anyio.lowlevel.checkpoint()
+        with self._while_open():
+            return await self._loop.sock_recv(self._socket, _CHUNK_BYTES)
+
+    @contextmanager
+    def _while_open(self) -> Iterator[None]:
+        self._check_open()
+        try:
+            yield
+        except OSError:
+            # Closing the socket aborts its pending operations.
+            self._check_open()
+            raise
+
+    def close(self) -> None:
+        """Close the connection. Pending calls fail with an error."""
+        self._socket.close()
 
 
 class SecureWire:
@@ -138,7 +190,8 @@ class SecureWire:
 
 async def connected(host: str, port: int, tls: ssl.SSLContext | None) -> Transport:
     """Connect to a server, optionally with TLS. Raise OSError on failure."""
-    wire = SocketWire(await _first_socket(host, port))
+    opened = await _first_socket(host, port)
+    wire = ProactorWire(opened) if _is_proactor() else SocketWire(opened)
     if tls is None:
         return wire
     try:
@@ -153,7 +206,11 @@ async def connected(host: str, port: int, tls: ssl.SSLContext | None) -> Transpo
 
 async def connected_locally(path: str) -> Transport:
     """Connect to a Unix socket. Raise OSError on failure."""
-    return SocketWire(await _socket_to(socket.AF_UNIX, path))
+    return SocketWire(await _socket_to(sockets.unix_family(), path))
+
+
+def _is_proactor() -> bool:
+    return isinstance(current_loop(), BaseProactorEventLoop)
 
 
 async def _first_socket(host: str, port: int) -> socket.socket:
@@ -192,8 +249,11 @@ async def _socket_to(family: int, address: str | tuple[str | int, ...]) -> socke
     connecting = socket.socket(family, socket.SOCK_STREAM)
     try:
         connecting.setblocking(False)
-        if family != socket.AF_UNIX:
+        if not isinstance(address, str):
             connecting.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if _is_proactor():
+            await asyncio.get_running_loop().sock_connect(connecting, address)
+            return connecting
         try:
             connecting.connect(address)
         except BlockingIOError:

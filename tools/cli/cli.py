@@ -125,6 +125,9 @@ def main(arguments: Sequence[str]) -> int:
         return 2
     except CannotConnectError as failure:
         print(f"clustrio cli: {failure}", file=sys.stderr)
+    except BrokenPipeError:
+        # The reader closed the pipe, which isn't worth a message.
+        raise
     except OSError as failure:
         print(f"clustrio cli: {reason(failure)}", file=sys.stderr)
     return 1
@@ -161,7 +164,9 @@ def _talk(address: Address, access: Access, options: argparse.Namespace) -> int:
                 words.append(sys.stdin.buffer.read())
             return 0 if session.run(words) else 1
         if not sys.stdin.isatty():
-            results = [session.run_line(line.rstrip("\r\n")) for line in sys.stdin]
+            # Windows editors and PowerShell may start the input with a byte order mark.
+            lines = (line.removeprefix("\ufeff").rstrip("\r\n") for line in sys.stdin)
+            results = [session.run_line(line) for line in lines]
             return 0 if all(results) else 1
         from .prompt import converse
 

@@ -19,6 +19,7 @@ from ...node.client.replies import ReplyReader, TypedReply
 from ...node.client.topology import Topology
 from ...slots.address import Address
 from ..admin.connection import Access, parse_address
+from ..common.interrupts import CHECK_S
 from ..common.wire import Wire
 from .replies import text_of
 
@@ -75,13 +76,13 @@ class ClusterConnection:
             return
         why = (first_failure and first_failure.strerror) or str(first_failure)
         raise CannotConnectError(
-            f"cannot connect to {self.address}: {why.lower()}. Start a cluster with "
+            f"cannot connect to {self.address}: {why.lower().rstrip('.')}. Start a cluster with "
             "'clustrio up', or specify a node with -h HOST -p PORT"
         )
 
     def _open(self, address: Address) -> None:
         self._wire = wire = Wire(self._access.open(address))
-        self._reader = ReplyReader(receive=wire.receive)
+        self._reader = ReplyReader(receive=lambda: _receive(wire))
         self._greet()
         # Blocking commands may wait indefinitely.
         wire.socket.settimeout(None)
@@ -163,12 +164,15 @@ class ClusterConnection:
         """Return whether the node has closed the connection since the last command."""
         if self._wire is None or isinstance(self._wire.socket, ssl.SSLSocket):
             return False
+        self._wire.socket.setblocking(False)
         try:
-            return not self._wire.socket.recv(1, socket.MSG_PEEK | socket.MSG_DONTWAIT)
+            return not self._wire.socket.recv(1, socket.MSG_PEEK)
         except BlockingIOError:
             return False
         except OSError:
             return True
+        finally:
+            self._wire.socket.setblocking(True)
 
     def _follow(self, target: Address, why: str) -> bool:
         """Switch to another node. If it's unreachable, keep the connection and return False.
@@ -216,6 +220,10 @@ class ClusterConnection:
             # Push messages may arrive before the reply.
             while reply.kind == b">" and not _is_subscription(words):
                 reply = self.read()
+        except BrokenPipeError:
+            # Callers must not mistake this for a closed standard output.
+            self.close()
+            raise ConnectionError("the node closed the connection") from None
         except BaseException:
             # After a partial read, the connection is out of sync and can't be reused.
             self.close()
@@ -230,6 +238,23 @@ class ClusterConnection:
         except hiredis.ProtocolError as failure:
             raise ConnectionError(str(failure)) from None
         return reply
+
+
+def _receive(wire: Wire) -> bytes:
+    """Return the next chunk of bytes. Ctrl-C interrupts the wait, even if it has no timeout."""
+    if wire.socket.gettimeout() is not None:
+        return wire.receive()
+    wire.socket.settimeout(CHECK_S)
+    try:
+        while True:
+            try:
+                return wire.receive()
+            except TimeoutError as failure:
+                # With an error number, the connection itself has timed out.
+                if failure.errno is not None:
+                    raise
+    finally:
+        wire.socket.settimeout(None)
 
 
 def _is_subscription(words: Sequence[Argument]) -> bool:

@@ -11,6 +11,7 @@ from typing import Final
 
 from ...node.client.replies import TypedReply
 from ...node.config.syntax import bytes_from, maybe_split_words
+from ...node.platforms import terminal
 from . import shards
 from .connection import CannotConnectError, ClusterConnection
 from .explain import explain, explain_search, in_words, search_in_words
@@ -89,7 +90,8 @@ class Shell:
 
     def _print(self, reply: TypedReply, words: Sequence[bytes]) -> None:
         if self._form == "json":
-            print(json.dumps(as_json(reply), ensure_ascii=False), flush=True)
+            needs_escapes = not terminal.is_unicode(sys.stdout.encoding)
+            print(json.dumps(as_json(reply), ensure_ascii=needs_escapes), flush=True)
             return
         names = {b" ".join(words[:count]).lower().decode(errors="replace") for count in (1, 2)}
         if self._form == "raw" or (names & _TEXTS and reply.kind == b"$"):

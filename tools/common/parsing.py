@@ -12,6 +12,8 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
+from ...node.platforms import shell
+
 _UNKNOWN: Final = re.compile(r"unrecognized arguments: (.*)", re.DOTALL)
 _CHOICE: Final = re.compile(r"invalid choice: '([^']*)' \(choose from (.*)\)", re.DOTALL)
 _CREDENTIALS: Final = re.compile(r"(?<=://)\S*@")
@@ -101,7 +103,8 @@ class Parser(argparse.ArgumentParser):
 def own_command() -> str:
     """Return the command that runs this program: its name, or its path if it isn't on PATH."""
     path, name = sys.argv[0], "clustrio"
-    return path if Path(path).name == name and shutil.which(name) is None else name
+    is_script = Path(path).name.lower() in (name, f"{name}.exe")
+    return shell.quote(path) if is_script and shutil.which(name) is None else name
 
 
 def reason(failure: OSError) -> str:

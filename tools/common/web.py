@@ -13,6 +13,7 @@ import hmac
 import html
 import json
 import os
+import re
 import secrets
 import socket
 import sys
@@ -37,6 +38,7 @@ from ...node.http.conversation import (
     encode_response,
     header_lines,
 )
+from ...node.platforms import terminal
 
 DEFAULT_PORT: Final = 7080
 BODY_BYTES_MAX: Final = 64 * 1024
@@ -50,6 +52,8 @@ _CHUNK_BYTES: Final = 64 * 1024
 _PATIENCE_S: Final = 30.0
 _CONNECTIONS_MAX: Final = 100
 _PACKAGES: Final = {"": "clustrio.tools.laboratory.page", "data": "clustrio.tools.browse"}
+#: Excludes backslashes and drive letters, which would leave the directory on Windows.
+_FILE_NAME: Final = re.compile(r"[A-Za-z0-9_.-]{1,99}")
 _TYPES: Final = {
     "html": "text/html; charset=utf-8",
     "css": "text/css; charset=utf-8",
@@ -261,7 +265,7 @@ def page_file(path: str) -> Response:
     directory, _, name = path.rpartition("/")
     name = name or "index.html"
     kind = _TYPES.get(name.rpartition(".")[2])
-    if kind is not None and directory in _PACKAGES and len(name) < 100 and "\0" not in name:
+    if kind is not None and directory in _PACKAGES and _FILE_NAME.fullmatch(name):
         file = resources.files(_PACKAGES[directory]).joinpath("static", name)
         if file.is_file() and not path.startswith("/"):
             return response_of(200, kind, file.read_bytes())
@@ -285,7 +289,7 @@ def refusal_response(refusal: RefusalError) -> Response:
 
 def open_if_seen(url: str) -> None:
     """Open a URL in the browser, if the user has a graphical session."""
-    if not can_be_seen(os.environ, sys.platform, is_terminal=sys.stdout.isatty()):
+    if not can_be_seen(os.environ, is_terminal=sys.stdout.isatty()):
         return
     # The URL contains the token, and other users can see the browser's arguments, so pass it a
     # private file that redirects to the URL. The file isn't deleted, since the browser may read it
@@ -293,6 +297,7 @@ def open_if_seen(url: str) -> None:
     directory = os.environ.get("XDG_RUNTIME_DIR", "")
     with tempfile.NamedTemporaryFile(
         "w",
+        encoding="utf-8",
         prefix="clustrio-page-",
         suffix=".html",
         dir=directory if os.access(directory, os.W_OK) else None,
@@ -302,8 +307,8 @@ def open_if_seen(url: str) -> None:
     webbrowser.open(Path(file.name).as_uri())
 
 
-def can_be_seen(environment: Mapping[str, str], platform: str, *, is_terminal: bool) -> bool:
+def can_be_seen(environment: Mapping[str, str], *, is_terminal: bool) -> bool:
     """Return whether this is an interactive session with a local display."""
     if not is_terminal or "CI" in environment or "SSH_CONNECTION" in environment:
         return False
-    return platform == "darwin" or "DISPLAY" in environment or "WAYLAND_DISPLAY" in environment
+    return terminal.has_display(environment)

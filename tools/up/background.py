@@ -1,73 +1,127 @@
-"""Fork into the background and detach from the terminal.
+"""Run `clustrio up` in a process that is detached from the terminal.
 
-The parent exits as soon as startup has succeeded or failed, with the corresponding exit code. Until
-then, errors and progress are written to the terminal. Afterwards, no process keeps it open.
+The background process never has access to the terminal or the user's pipes, so it can't keep them
+open. During startup, it sends its output to the original process as lines of JSON. That process
+prints the output, and exits as soon as startup has succeeded or failed.
 """
 
+import argparse
+import io
+import json
 import os
 import sys
-from collections.abc import Callable
+import traceback
+from collections.abc import Callable, Mapping
 from contextlib import suppress
-from typing import Final, NoReturn
+from importlib import import_module
+from typing import IO, Any, Final
 
-_OUTPUTS: Final = {1: "stdout", 2: "stderr"}
+from ...node.platforms import detaching, terminal
+
+#: Receives the options, and a callback to call once startup has succeeded. Returns the exit code.
+Serve = Callable[[argparse.Namespace, Callable[[], None]], int]
+
+_OUTPUTS: Final = ("stdout", "stderr")
+#: The background process imports from the same directories as the original one.
+_PROGRAM: Final = (
+    "import json, sys; order = json.loads(input()); sys.path[:] = order['path']; "
+    f"import {__name__} as background; sys.exit(background.carry_out(order))"
+)
 
 
-def run_in_background(serve: Callable[[Callable[[], None]], int]) -> int:
-    """Run `serve` in a background process.
+def run_in_background(serve: Serve, options: argparse.Namespace) -> int:
+    """Call a module-level function in a background process.
 
     Return 0 as soon as `serve` calls the readiness callback that it receives. If it exits before
     that, return its exit code.
     """
-    news, ours = os.pipe()
-    if os.fork() == 0:
-        os.close(news)
-        _serve(serve, ours)
-    os.close(ours)
-    with open(news, "rb") as reader:
-        return int(reader.read() or b"1")
+    order = {
+        "path": [str(entry) for entry in sys.path],
+        "argv": sys.argv,
+        "serve": [serve.__module__, serve.__name__],
+        "options": vars(options),
+        "terminals": [name for name in _OUTPUTS if getattr(sys, name).isatty()],
+    }
+    process = detaching.start_detached([sys.executable, "-P", "-c", _PROGRAM])
+    # Nobody will wait for the process. Without a return code, Popen would warn about that.
+    process.returncode = 0
+    assert process.stdin is not None
+    assert process.stdout is not None
+    with process.stdin as pipe:
+        pipe.write(json.dumps(order).encode() + b"\n")
+    with process.stdout as pipe:
+        for line in pipe:
+            # The interpreter's own warnings and errors aren't JSON.
+            text = line.decode(errors="replace")
+            kind, value = json.loads(text) if text.startswith('["') else ("stderr", text)
+            if kind == "code":
+                return int(value)
+            _show(kind, value)
+    print("clustrio up: the background process exited unexpectedly", file=sys.stderr)
+    return 1
 
 
-def _serve(serve: Callable[[Callable[[], None]], int], news: int) -> NoReturn:
-    """Run `serve` in the forked child. This never returns."""
-    told: list[int] = []
+def _show(name: str, text: str) -> None:
+    try:
+        print(text, end="", file=getattr(sys, name), flush=True)
+    except BrokenPipeError:
+        # The cluster still starts, and the exit code must say so.
+        terminal.discard_output()
 
-    def report(code: int) -> None:
-        if not told:
-            told.append(code)
-            _redirect(os.open(os.devnull, os.O_WRONLY))
-            os.write(news, b"%d" % code)
-            os.close(news)
 
+class _Reporter:
+    """The background process's end of the pipe."""
+
+    def __init__(self, pipe: IO[bytes]) -> None:
+        self._pipe = pipe
+        self.is_finished = False
+
+    def send(self, kind: str, value: object) -> None:
+        """Send a message, unless startup is over or the original process has exited."""
+        with suppress(OSError, ValueError):
+            self._pipe.write(json.dumps([kind, value]).encode() + b"\n")
+            self._pipe.flush()
+
+    def finish(self, code: int) -> None:
+        """Make the original process exit. Later messages are discarded."""
+        self.send("code", code)
+        self.is_finished = True
+        with suppress(OSError):
+            self._pipe.close()
+
+
+class _Output(io.TextIOBase):
+    """Stands in for the original process's standard output or error."""
+
+    def __init__(self, reporter: _Reporter, name: str, *, is_terminal: bool) -> None:
+        self._reporter, self._name, self._is_terminal = reporter, name, is_terminal
+
+    def isatty(self) -> bool:
+        return self._is_terminal and not self._reporter.is_finished
+
+    def write(self, text: str) -> int:
+        self._reporter.send(self._name, text)
+        return len(text)
+
+
+def carry_out(order: Mapping[str, Any]) -> int:
+    """Run the function that `run_in_background` names. This runs in the background process."""
+    reporter = _Reporter(os.fdopen(os.dup(1), "wb"))
+    # The nodes must not inherit the pipes.
+    null = os.open(os.devnull, os.O_RDWR)
+    for number in (0, 1, 2):
+        os.dup2(null, number)
+    os.close(null)
+    for name in _OUTPUTS:
+        setattr(sys, name, _Output(reporter, name, is_terminal=name in order["terminals"]))
+    sys.argv = order["argv"]
+    module, function = order["serve"]
     code = 1
     try:
-        os.setsid()
-        _keep_terminal_for_ourselves()
-        code = serve(lambda: report(0))
+        serve: Serve = getattr(import_module(module), function)
+        code = serve(argparse.Namespace(**order["options"]), lambda: reporter.finish(0))
+    except Exception:
+        traceback.print_exc()
     finally:
-        report(code)
-        os._exit(code)
-
-
-def _keep_terminal_for_ourselves() -> None:
-    """Keep writing to the original stdout and stderr, but don't let children inherit them.
-
-    Otherwise, the children would keep a pipe open, and its reader would never see EOF.
-    """
-    null = os.open(os.devnull, os.O_RDWR)
-    for number, name in _OUTPUTS.items():
-        getattr(sys, name).flush()
-        setattr(sys, name, os.fdopen(os.dup(number), "w", buffering=1))
-        os.dup2(null, number)
-    os.dup2(null, 0)
-    os.close(null)
-
-
-def _redirect(target: int) -> None:
-    """Redirect standard output and error."""
-    for name in _OUTPUTS.values():
-        stream = getattr(sys, name)
-        with suppress(BrokenPipeError):  # The reader closed the pipe.
-            stream.flush()
-        os.dup2(target, stream.fileno(), inheritable=False)
-    os.close(target)
+        reporter.finish(code)
+    return code

@@ -7,15 +7,14 @@ import argparse
 import contextlib
 import json
 import os
-import signal
 import sys
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
-from functools import partial
 from pathlib import Path
 from typing import Final
 
+from ...node.platforms import UnsupportedError, detaching
 from ..common.parsing import Parser, own_command, reason
 from ..local.cluster import PROCESSES, LocalCluster
 from ..local.errors import LocalServerError, PortInUseError
@@ -216,18 +215,18 @@ def main(arguments: Sequence[str]) -> int:
         options.node_timeout = node_timeout_for(count)
     for line in advice(count, options.node_timeout):
         print(line, file=sys.stderr)
-    allow_many_files()
     if not options.detach:
         return _run(options, lambda: None)
     options.name = options.name or DEFAULT_NAME
-    return run_in_background(partial(_run, options))
+    return run_in_background(_run, options)
 
 
 def _run(options: argparse.Namespace, be_ready: Callable[[], None]) -> int:
     """Run the cluster until it is stopped, calling `be_ready` once it is usable."""
+    allow_many_files()
     try:
         return _attend(options, be_ready)
-    except (LocalServerError, StateError) as failure:
+    except (LocalServerError, StateError, UnsupportedError) as failure:
         print(f"clustrio up: {failure}", file=sys.stderr)
     except OSError as failure:
         print(f"clustrio up: {reason(failure)}", file=sys.stderr)
@@ -236,14 +235,8 @@ def _run(options: argparse.Namespace, be_ready: Callable[[], None]) -> int:
 
 def _attend(options: argparse.Namespace, be_ready: Callable[[], None]) -> int:
     """Run the cluster until the user quits or a signal arrives."""
-
-    def interrupt(number: int, frame: object) -> None:
-        raise KeyboardInterrupt
-
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, interrupt)
     try:
-        with claimed(options.name) as path:
+        with detaching.interrupted_by_stop_requests(), claimed(options.name) as path:
             _warn_if_exposed(_directives(options))
             if options.single:
                 single.serve(options, _directives(options), path, be_ready)

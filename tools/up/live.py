@@ -1,11 +1,10 @@
 """The live terminal view that `clustrio up` displays."""
 
-import signal
 import sys
 
+from ...node.platforms import detaching
 from ...slots.address import Address as NodeAddress
 from ..admin.connection import Access
-from ..admin.live_view import LiveView
 from ..admin.topology import Cluster
 from ..common.parsing import own_command
 from ..local.cluster import LocalCluster
@@ -20,8 +19,10 @@ _PATIENCE_S = 2.0
 def watch(cluster: LocalCluster, control: ControlAddress) -> None:
     """Show the cluster until the user quits; without a terminal, wait for a signal."""
     if not (sys.stdout.isatty() and sys.stdin.isatty()):
-        while True:
-            signal.pause()
+        detaching.wait_for_interrupt()
+    # Importing prompt_toolkit is slow, so only do it if there is a terminal.
+    from ..admin.live_view import LiveView
+
     node = cluster.nodes[0]
     with Cluster(NodeAddress(node.host, node.port), Access(timeout_s=_PATIENCE_S)) as seen:
         name = own_command()

@@ -19,6 +19,7 @@ from typing import Final
 
 from ...node.client.nodes import Line, fields_of, own_line, parse_nodes, shared_view
 from ...node.config import Config, ConfigError
+from ...node.config.syntax import represent
 from ...node.runtime.extensions.files import load_extensions
 from ..common.parsing import Parser
 from ..common.wire import Caller, CallError
@@ -50,7 +51,7 @@ def make_parser() -> argparse.ArgumentParser:
 def main(arguments: Sequence[str]) -> int:
     options = make_parser().parse_args(arguments)
     config = Config()
-    config.load(f'extension "{options.file}"')
+    config.load(f"extension {represent(options.file)}")
     try:
         load_extensions(config, os.getcwd())
         count = _restart_all(RemoteCluster.find(options.name))

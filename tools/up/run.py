@@ -10,6 +10,7 @@ import sys
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
+from ...node.platforms import shell
 from ..common.parsing import Parser, reason
 from ..local.errors import LocalServerError, PortInUseError
 from ..local.suite_server import port_advice, suite_server
@@ -19,9 +20,6 @@ from .single import PORT_FIRST
 _NO_SERVER: Final = 125
 _NOT_EXECUTABLE: Final = 126
 _NOT_FOUND: Final = 127
-_KILLED: Final = 128
-_FROM_KEYBOARD: Final = (signal.SIGINT, signal.SIGQUIT)
-_FORWARDED: Final = (*_FROM_KEYBOARD, signal.SIGTERM, signal.SIGHUP, signal.SIGUSR1, signal.SIGUSR2)
 
 
 def make_parser() -> argparse.ArgumentParser:
@@ -66,7 +64,7 @@ def main(arguments: Sequence[str]) -> int:
         parser.error("use --port to choose the port")
     try:
         with (
-            _exiting_on_signals(),
+            shell.exiting_on_signals(),
             suite_server(options.port, is_cluster=options.cluster, directives=directives) as added,
         ):
             return _run(command, {**os.environ, **added})
@@ -76,60 +74,18 @@ def main(arguments: Sequence[str]) -> int:
         return _fail(str(failure), _NO_SERVER)
 
 
-@contextlib.contextmanager
-def _exiting_on_signals() -> Iterator[None]:
-    """Turn termination signals into SystemExit, so that a starting server is cleaned up."""
-    before = {number: signal.getsignal(number) for number in (signal.SIGTERM, signal.SIGHUP)}
-    for number, handler in before.items():
-        if handler is not signal.SIG_IGN:
-            signal.signal(number, lambda number, frame: sys.exit(_KILLED + number))
-    try:
-        yield
-    finally:
-        for number, handler in before.items():
-            signal.signal(number, handler)
-
-
 def _fail(message: str, exit_code: int) -> int:
     print(f"clustrio run: {message}", file=sys.stderr)
     return exit_code
 
 
 def _run(command: Sequence[str], environment: Mapping[str, str]) -> int:
-    """Run a command, forward signals to it, and return its exit code as a shell would."""
-    child: subprocess.Popen[bytes] | None = None
-    early: list[int] = []
-
-    def forward(number: int, frame: object) -> None:
-        if child is None:
-            early.append(number)
-        # The terminal has already sent Ctrl-C to the command. A second one would abort its cleanup.
-        elif not (number in _FROM_KEYBOARD and _is_in_foreground()):
-            child.send_signal(number)
-
-    for number in _FORWARDED:
-        # Signals that are ignored, as under nohup, must stay ignored for the command.
-        if signal.getsignal(number) is not signal.SIG_IGN:
-            signal.signal(number, forward)
+    """Run a command, and return its exit code as a shell would."""
     try:
-        # Pass on inherited descriptors, such as those of `<(...)` or make's job server.
-        child = subprocess.Popen(command, env=environment, close_fds=False)
+        return shell.run_in_foreground(command, environment)
     except FileNotFoundError:
         return _fail(f"command not found: {command[0]}", _NOT_FOUND)
     except OSError as failure:
+        # Windows doesn't name the program.
+        failure.filename = failure.filename or command[0]
         return _fail(reason(failure), _NOT_EXECUTABLE)
-    for pending in early:
-        child.send_signal(pending)
-    # With a timeout, `wait` polls. A blocking wait would never run the handler of a signal that
-    # arrives just before it starts, or that is delivered to the server's thread.
-    code = child.wait(math.inf)
-    return _KILLED - code if code < 0 else code
-
-
-def _is_in_foreground() -> bool:
-    """Return whether this process and its children receive the terminal's keyboard signals."""
-    try:
-        with open("/dev/tty", "rb", buffering=0) as terminal:
-            return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
-    except OSError:
-        return False

@@ -138,9 +138,9 @@ def _back_up(moment: Moment, directory: Path, max_pause_s: float, screen: Screen
             cluster_id = _maybe_cluster_id(transfers[0].owner, screen)
             for transfer in transfers:
                 host, port = transfer.source.line.address
-                paths[transfer] = (
-                    directory / f"redis-node-{host}-{port}-{transfer.owner.node_id}.rdb"
-                )
+                # On Windows, a file name can't contain the colons of an IPv6 address.
+                name = f"redis-node-{host.replace(':', '_')}-{port}-{transfer.owner.node_id}.rdb"
+                paths[transfer] = directory / name
 
             def save(transfer: Transfer) -> None:
                 with _partial(paths[transfer]).open("wb") as file:

@@ -12,6 +12,7 @@ from datetime import datetime
 from typing import Final
 
 from ....slots.address import Address
+from ...common.interrupts import interruptible
 from ...local.errors import LocalServerError
 from ...local.remote import RemoteCluster
 from ...local.state_files import running_clusters
@@ -113,7 +114,7 @@ def _hear(control: RemoteCluster, seconds: float | None, screen: Screen) -> int:
     screen.note(f"watching {count(len(nodes), 'node')}; press Ctrl-C to stop")
     told = 0
     with contextlib.suppress(KeyboardInterrupt):
-        for event in control.events(timeout_s=seconds, is_quiet=True):
+        for event in interruptible(control.events(timeout_s=seconds, is_quiet=True)):
             moment_s = began_s + _number(event["t"]) / 1000
             text = sentence(event)
             if text:

@@ -4,7 +4,6 @@ import argparse
 import contextlib
 import getpass
 import re
-import signal
 import sys
 from collections.abc import Iterator
 from typing import Final
@@ -12,6 +11,7 @@ from urllib.parse import unquote
 
 from attrs import evolve
 
+from ....node.platforms import detaching
 from ....slots.address import Address
 from ...common.urls import asks_for_tls, without_credentials
 from ..connection import Access, parse_address
@@ -36,7 +36,7 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
     _check_usage(options)
     try:
         with (
-            _interrupted_by_sigterm(),
+            detaching.interrupted_by_stop_requests(),
             Side("target", seed_address(options.address), access_of(options)) as target,
         ):
             if options.finish:
@@ -88,15 +88,6 @@ def source_of(options: argparse.Namespace) -> tuple[Address, Access]:
     # --sni names the target, so verify the source against its own hostname instead.
     tls = evolve(tls_settings(options), server_name=None) if asks_for_tls(options.source) else None
     return parse_address(url["address"]), Access(user, password, tls, options.connect_timeout)
-
-
-@contextlib.contextmanager
-def _interrupted_by_sigterm() -> Iterator[None]:
-    previous = signal.signal(signal.SIGTERM, signal.default_int_handler)
-    try:
-        yield
-    finally:
-        signal.signal(signal.SIGTERM, previous)
 
 
 def _confirm(screen: Screen, question: str, kind: str, options: argparse.Namespace) -> None:

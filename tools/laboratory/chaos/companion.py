@@ -9,6 +9,7 @@ import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
+from ....node.platforms import children, shell
 from ...local.errors import LocalServerError
 
 
@@ -24,12 +25,12 @@ class Companion:
         """Run the program during the block, and then wait for it to exit."""
         environment = {**os.environ, "REDIS_URL": url}
         try:
-            process = subprocess.Popen(self.command, env=environment, stdout=2)
+            process = children.start(shell.command_line(self.command), environment=environment, stdin=None, stdout=2, shares_terminal=True)
         except OSError as failure:
             raise LocalServerError(f"cannot run {self.command[0]}: {failure.strerror}") from None
         try:
             yield
-            self.exit_code = process.wait()
+            self.exit_code = shell.wait_for_exit(process)
         finally:
             if self.exit_code is None:
                 process.kill()

@@ -9,6 +9,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from typing import Final
 
+from ...common.interrupts import interruptible
 from ...common.parsing import Parser
 from ...local.errors import LocalServerError
 from ...local.remote import RemoteCluster
@@ -95,7 +96,7 @@ def _act(cluster: RemoteCluster, verb: str, options: argparse.Namespace) -> int:
 
 def _print_events(cluster: RemoteCluster, after: int) -> int:
     try:
-        for event in cluster.events(after):
+        for event in interruptible(cluster.events(after)):
             print(json.dumps(event), flush=True)
     except KeyboardInterrupt:
         return 0

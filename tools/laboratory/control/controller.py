@@ -254,7 +254,8 @@ class Controller:
                     [sys.executable, "-m", "clustrio.tools", "cluster", *words],
                     stdin=subprocess.DEVNULL,
                     capture_output=True,
-                    text=True,
+                    encoding="utf-8",
+ errors="replace",
                     check=False,
                 )
                 if done.returncode:

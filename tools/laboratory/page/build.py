@@ -17,6 +17,7 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, Final
 
+from ....node.platforms import shell
 from ...common.archives import unpack
 from ...local.errors import LocalServerError
 from .session import Replay
@@ -99,7 +100,7 @@ def build(directory: Path, pyodide: Path | None = None) -> int:
             _copy_pyodide(fetch_package(PYODIDE, Path(fetched)), target)
     loaded = [target / name for name in PYODIDE_FILES if not name.endswith(".mjs")]
     loaded.append(directory / "clustrio.zip")
-    (directory / "opening.json").write_text(_opening(sum(path.stat().st_size for path in loaded)))
+    (directory / "opening.json").write_text(_opening(sum(path.stat().st_size for path in loaded)), encoding="utf-8")
     return sum(path.stat().st_size for path in directory.rglob("*") if path.is_file())
 
 
@@ -135,7 +136,7 @@ def _archive() -> bytes:
         # Browsers cannot run the compiled core.
         env={**os.environ, "CLUSTRIO_PURE": "1"},
         capture_output=True,
-        text=True,
+        encoding="utf-8",
         check=True,
     )
     found = {
@@ -156,10 +157,10 @@ def _archive() -> bytes:
 def fetch_package(name: str, directory: Path) -> Path:
     """Fetch an npm package, unpack it under `directory` and return its path."""
     packed = subprocess.run(
-        ["npm", "pack", "--silent", name],
+        shell.command_line(["npm", "pack", "--silent", name]),
         cwd=directory,
         capture_output=True,
-        text=True,
+        encoding="utf-8",
         check=False,
     )
     if packed.returncode:

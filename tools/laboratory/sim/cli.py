@@ -107,7 +107,7 @@ def _run_one(drawn: RunOptions, options: argparse.Namespace) -> int:
         text = picture(sampler, run)
         if options.picture.suffix == ".html":
             text = as_html(text, run)
-        options.picture.write_text(text)
+        options.picture.write_text(text, encoding="utf-8")
     speed = outcome.simulated_ms / 1000 / max(took_s, 1e-9)
     print(f"took {took_s:.1f} s, {speed:.0f} times as fast as real time", file=sys.stderr)
     return int(outcome.verdict)

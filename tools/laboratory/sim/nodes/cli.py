@@ -5,7 +5,6 @@ options at the same commit repeats the run exactly, and --trace prints the merge
 """
 
 import os
-import shlex
 import subprocess
 import sys
 from argparse import ArgumentParser, BooleanOptionalAction, Namespace
@@ -13,6 +12,7 @@ from collections.abc import Mapping
 from contextlib import ExitStack
 from typing import Any, Final
 
+from .....node.platforms import shell
 from ..durable.bugs import BUGS as DURABLE_BUGS
 from ..many import Job, add_options, run_many, seed_of
 from ..planting import Bug, planted
@@ -94,6 +94,6 @@ def run_job(job: Job, *, keeps_log: bool = False) -> RunOutcome:
 
     outcome = run_isolated(simulate)
     if outcome.verdict is not Verdict.OK and not keeps_log:
-        replay = f"Replay it with: clustrio {shlex.join(_arguments(job))} --trace"
+        replay = f"Replay it with: clustrio {shell.join(_arguments(job))} --trace"
         outcome.details = f"{outcome.details}\n{replay}".strip()
     return outcome

@@ -1,0 +1,62 @@
+"""Programs that run until they are asked to stop, possibly after their terminal has closed."""
+
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator, Sequence
+from contextlib import ExitStack, contextmanager
+from typing import Any, Final, NoReturn
+
+from . import children
+
+_SIGNAL_CHECK_S: Final = 0.2
+
+if sys.platform == "win32":
+    _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGBREAK)
+
+    def _start(command: Sequence[str], **options: Any) -> "subprocess.Popen[bytes]":
+        # A hidden console, since each child of a process without a console would open a window.
+        hidden = subprocess.CREATE_NO_WINDOW
+        try:
+            flags = hidden | subprocess.CREATE_BREAKAWAY_FROM_JOB
+            return subprocess.Popen(command, creationflags=flags, **options)
+        except PermissionError:
+            # This process is in a job that can't be left, as on some CI services.
+            return subprocess.Popen(command, creationflags=hidden, **options)
+
+else:
+    _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP)
+
+    def _start(command: Sequence[str], **options: Any) -> "subprocess.Popen[bytes]":
+        return subprocess.Popen(command, start_new_session=True, **options)
+
+
+@contextmanager
+def interrupted_by_stop_requests() -> Iterator[None]:
+    """Raise KeyboardInterrupt in the main thread on `children.stop`, or if the terminal closes."""
+    with ExitStack() as stack:
+        for number in _STOP_SIGNALS:
+            previous = signal.getsignal(number)
+            # Under nohup, SIGHUP must stay ignored.
+            if number == signal.SIGTERM or previous is not signal.SIG_IGN:
+                stack.callback(signal.signal, number, previous)
+                signal.signal(number, signal.default_int_handler)
+        children.accept_stop_requests()
+        yield
+
+
+def wait_for_interrupt() -> NoReturn:
+    """Sleep until a signal handler raises an exception."""
+    # A signal that is delivered to another thread doesn't end the main thread's sleep.
+    while True:
+        time.sleep(_SIGNAL_CHECK_S)
+
+
+def start_detached(command: Sequence[str]) -> "subprocess.Popen[bytes]":
+    """Start a program that isn't affected by this process or its terminal ending.
+
+    Its standard input is a pipe. So is its standard output, which also carries its errors.
+    """
+    pipe = subprocess.PIPE
+    return _start(command, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT)

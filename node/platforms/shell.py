@@ -1,0 +1,136 @@
+"""What a shell does: quote arguments, find programs, and run a command in the foreground."""
+
+import contextlib
+import os
+import re
+import signal
+import subprocess
+import sys
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from typing import Final
+
+from . import children
+
+#: Shells add this to the number of the signal that ended a program.
+_KILLED: Final = 128
+_SIGNAL_CHECK_S: Final = 0.2
+
+if sys.platform == "win32":
+    import shutil
+
+    _ENDING: Final = (signal.SIGBREAK,)
+    _FORWARDED: Final = (signal.SIGINT, signal.SIGBREAK)
+    _STATUS_CONTROL_C_EXIT: Final = 0xC000013A
+
+    def quote(word: str) -> str:
+        """Quote an argument for the user's shell. On Windows, that is cmd.exe or PowerShell."""
+        if re.fullmatch(r"[\w.:/\\=+-]+", word):
+            return word
+        # Backslashes only need escaping in front of a quote.
+        escaped = re.sub(r'(\\+)("|\Z)', r"\1\1\2", word).replace('"', '""')
+        return f'"{escaped}"'
+
+    def command_line(words: Sequence[str]) -> Sequence[str]:
+        """Return what to pass to `Popen` so that it finds the same program as a shell would.
+
+        Windows itself only looks for `.exe` files, and prefers the interpreter's directory to PATH.
+        """
+        program = shutil.which(words[0]) or words[0]
+        if not (program.lower().endswith((".bat", ".cmd")) and os.path.exists(program)):
+            return [program, *words[1:]]
+        # With the quoting of `Popen`, cmd.exe would run whatever follows "&" in an argument.
+        interpreter = os.environ.get("COMSPEC", "cmd.exe")
+        return f'"{interpreter}" /d /s /c "{join([os.path.normpath(program), *words[1:]])}"'
+
+    def _has_reached_children(number: int) -> bool:
+        return True
+
+    def _as_exit_code(code: int) -> int:
+        if code == _STATUS_CONTROL_C_EXIT:
+            return _KILLED + signal.SIGINT
+        # `sys.exit` only accepts a signed 32-bit number.
+        return code - (1 << 32) if code >= 1 << 31 else code
+
+else:
+    import shlex
+
+    _ENDING: Final = (signal.SIGTERM, signal.SIGHUP)
+    _FROM_KEYBOARD: Final = (signal.SIGINT, signal.SIGQUIT)
+    _FORWARDED: Final = (*_FROM_KEYBOARD, *_ENDING, signal.SIGUSR1, signal.SIGUSR2)
+
+    def quote(word: str) -> str:
+        """Quote an argument for the user's shell. On Windows, that is cmd.exe or PowerShell."""
+        return shlex.quote(word)
+
+    def command_line(words: Sequence[str]) -> Sequence[str]:
+        """Return what to pass to `Popen` so that it finds the same program as a shell would."""
+        return words
+
+    def _has_reached_children(number: int) -> bool:
+        """Return whether a signal came from the terminal, which also sends it to the children."""
+        if number not in _FROM_KEYBOARD:
+            return False
+        try:
+            with open("/dev/tty", "rb", buffering=0) as terminal:
+                return os.tcgetpgrp(terminal.fileno()) == os.getpgrp()
+        except OSError:
+            return False
+
+    def _as_exit_code(code: int) -> int:
+        return _KILLED - code if code < 0 else code
+
+
+def join(words: Iterable[str]) -> str:
+    """Return a command line that the user can paste into their shell."""
+    return " ".join(map(quote, words))
+
+
+@contextlib.contextmanager
+def exiting_on_signals() -> Iterator[None]:
+    """Turn termination signals into SystemExit, so that cleanup code runs."""
+    before = {number: signal.getsignal(number) for number in _ENDING}
+    for number, handler in before.items():
+        if handler is not signal.SIG_IGN:
+            signal.signal(number, lambda number, frame: sys.exit(_KILLED + number))
+    try:
+        yield
+    finally:
+        for number, handler in before.items():
+            signal.signal(number, handler)
+
+
+def run_in_foreground(words: Sequence[str], environment: Mapping[str, str]) -> int:
+    """Run a command, forward signals to it, and return its exit code as a shell would.
+
+    Raise OSError if it can't be started. The command is killed if this process is.
+    """
+    child: children.Child | None = None
+    early: list[int] = []
+
+    def forward(number: int, frame: object) -> None:
+        if child is None:
+            early.append(number)
+        # A second Ctrl-C would abort the command's cleanup.
+        elif not _has_reached_children(number):
+            child.send_signal(number)
+
+    for number in _FORWARDED:
+        # Signals that are ignored, as under nohup, must stay ignored for the command.
+        if signal.getsignal(number) is not signal.SIG_IGN:
+            signal.signal(number, forward)
+    child = children.start(
+        command_line(words), environment=environment, stdin=None, shares_terminal=True
+    )
+    for pending in early:
+        # Windows can only terminate a process.
+        child.send_signal(signal.SIGTERM if sys.platform == "win32" else pending)
+    return _as_exit_code(wait_for_exit(child))
+
+
+def wait_for_exit(child: subprocess.Popen[bytes]) -> int:
+    """Wait for a process to exit and return its exit code, while still handling signals."""
+    # A blocking wait would never run the handler of a signal that arrives just before it starts or
+    # that is delivered to another thread. On Windows, it wouldn't run any.
+    while True:
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            return child.wait(_SIGNAL_CHECK_S)

@@ -1,0 +1,49 @@
+"""Commands are found, quoted and awaited as a shell would."""
+
+import json
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from clustrio.node.platforms import children, shell
+
+from ..support.waiting import wait_for
+
+pytestmark = pytest.mark.slow
+
+ARGUMENTS = ["plain", "two words", "a&b|c", "", "C:\\my data\\", "it's", 'say "hi"', "^(x)"]
+ECHO = "import json, sys; print(json.dumps(sys.argv[1:]))"
+RUN = [sys.executable, "-m", "clustrio", "run", "--port", "0", "--"]
+
+
+def test_a_quoted_command_can_be_pasted_into_the_shell() -> None:
+    line = shell.join([sys.executable, "-c", ECHO, *ARGUMENTS])
+    assert json.loads(subprocess.check_output(line, shell=True)) == ARGUMENTS
+
+
+def test_a_script_on_the_path_receives_its_arguments_unchanged(tmp_path: Path) -> None:
+    directory = tmp_path / "my tools"
+    directory.mkdir()
+    python = shell.join([sys.executable, "-c", ECHO])
+    if sys.platform == "win32":
+        (directory / "greet.cmd").write_text(f"@{python} %*\n@exit /b 7\n", encoding="utf-8")
+    else:
+        (directory / "greet").write_text(f'#!/bin/sh\n{python} "$@"\nexit 7\n', encoding="utf-8")
+        (directory / "greet").chmod(0o755)
+    environment = {**os.environ, "PATH": f"{directory}{os.pathsep}{os.environ['PATH']}"}
+    done = subprocess.run(
+        [*RUN, "greet", *ARGUMENTS], env=environment, stdout=subprocess.PIPE, check=False
+    )
+    assert (json.loads(done.stdout), done.returncode) == (ARGUMENTS, 7)
+
+
+def test_the_command_ends_if_clustrio_run_is_killed() -> None:
+    code = "import os, time; print(os.getpid(), flush=True); time.sleep(600)"
+    with subprocess.Popen([*RUN, sys.executable, "-c", code], stdout=subprocess.PIPE) as process:
+        assert process.stdout is not None
+        pid = int(process.stdout.readline())
+        process.kill()
+    wait_for(lambda: not children.is_alive(pid))
