@@ -13,7 +13,7 @@ from typing import Any, Final
 
 import trio
 
-from . import USES_LINUX_FEATURES, UnsupportedError
+from . import USES_LINUX_FEATURES, UnsupportedError, connecting
 
 HAS_UNIX_SOCKETS: Final = sys.platform != "win32"
 #: Whether accepted sockets inherit all of the listener's options.
@@ -35,7 +35,6 @@ else:
 
 if sys.platform == "win32":
     import ctypes
-    import struct
     import subprocess
     from ipaddress import ip_address
 
@@ -43,9 +42,6 @@ if sys.platform == "win32":
 
     _PLACEHOLDER_FAMILY: Final = socket.AF_INET
     _SEND_MAX_BYTES: Final = 1 << 30
-    _SIO_TCP_INITIAL_RTO: Final = 0x98000011
-    #: TCP_INITIAL_RTO_PARAMETERS: the default round-trip time, and no SYN retransmissions.
-    _NO_SYN_RETRANSMISSIONS: Final = struct.pack("HBx", 0xFFFF, 0xFE)
 
     def _checked(result: int) -> int:
         if result < 0:
@@ -103,7 +99,7 @@ if sys.platform == "win32":
             return await trio.open_tcp_stream(host, port, local_address=source)
         opened = trio.socket.socket(socket.AF_INET if address.version == 4 else socket.AF_INET6)
         try:
-            _refuse_immediately(opened.fileno())
+            connecting.refuse_immediately(opened.fileno(), host)
             if source is not None:
                 await opened.bind((source, 0))
             await opened.connect((host, port))
@@ -111,24 +107,6 @@ if sys.platform == "win32":
             opened.close()
             raise
         return trio.SocketStream(opened)
-
-    def _refuse_immediately(descriptor: int) -> None:
-        """Disable SYN retransmissions, which only loopback can do without.
-
-        Windows retries a refused connection for two seconds, which delays detecting a crashed node.
-        The result is ignored, because the connection also works without this option.
-        """
-        winsock.WSAIoctl(
-            ctypes.c_size_t(descriptor),
-            ctypes.c_ulong(_SIO_TCP_INITIAL_RTO),
-            _NO_SYN_RETRANSMISSIONS,
-            len(_NO_SYN_RETRANSMISSIONS),
-            None,
-            0,
-            ctypes.byref(ctypes.c_ulong()),
-            None,
-            None,
-        )
 
     def allow_rebinding(listener: socket.socket) -> None:
         """Let a socket bind to a port that still has connections of an earlier listener.
@@ -141,7 +119,7 @@ if sys.platform == "win32":
         """Return whether this is a Unix socket."""
         return False
 
-    def _open_unix(kind: int) -> socket.socket:
+    def open_unix(kind: int) -> socket.socket:
         raise UnsupportedError("Unix sockets are not available on Windows. Use a TCP port instead.")
 
     def raise_descriptor_limit(wanted: int) -> int:
@@ -182,7 +160,8 @@ else:
         """Return whether this is a Unix socket."""
         return connection.family == socket.AF_UNIX
 
-    def _open_unix(kind: int) -> socket.socket:
+    def open_unix(kind: int) -> socket.socket:
+        """Return a new Unix socket. On Windows, raise UnsupportedError."""
         return socket.socket(socket.AF_UNIX, kind)
 
     def raise_descriptor_limit(wanted: int) -> int:
@@ -238,7 +217,7 @@ def is_absent_address(failure: OSError) -> bool:
 
 def listen_unix(path: str, mode: int, backlog: int) -> socket.socket:
     """Open a listening Unix socket in place of any existing file. May raise UnsupportedError."""
-    listener = _open_unix(socket.SOCK_STREAM)
+    listener = open_unix(socket.SOCK_STREAM)
     try:
         with suppress(FileNotFoundError):
             os.unlink(path)
@@ -291,7 +270,7 @@ def tune(connection: socket.socket, keepalive_s: int) -> None:
 
 def connect_blocking(host: str, port: int, timeout_s: float) -> socket.socket:
     """Open a TCP connection without trio."""
-    return socket.create_connection((host, port), timeout_s)
+    return connecting.connect(host, port, timeout_s)
 
 
 def adopt(descriptor: int) -> socket.socket:
@@ -341,5 +320,5 @@ def notify_systemd(state: str) -> None:
     """Send a state to systemd if it has asked for that. May raise OSError or UnsupportedError."""
     address = os.environ.get("NOTIFY_SOCKET")
     if address:
-        with _open_unix(socket.SOCK_DGRAM) as messenger:
+        with open_unix(socket.SOCK_DGRAM) as messenger:
             messenger.sendto(state.encode(), "\0" + address[1:] if address[0] == "@" else address)

@@ -166,7 +166,13 @@ def test_strangers_get_nothing(cluster: RemoteCluster) -> None:
     assert response.status == 200
     assert "default-src 'none'" in response.headers["Content-Security-Policy"]
     response.read()
-    for path in ("/../port.py", "/%2e%2e/port.py", "/static/index.html", "/__init__.py", "/..\\static\\index.html"):
+    for path in (
+        "/../port.py",
+        "/%2e%2e/port.py",
+        "/static/index.html",
+        "/__init__.py",
+        "/..\\static\\index.html",
+    ):
         connection.request("GET", path)
         response = connection.getresponse()
         assert response.status == 404

@@ -53,7 +53,9 @@ class Shell:
             stdout=subprocess.PIPE,
             text=True,
             # Shells have their background jobs ignore Ctrl-C, these tests perhaps among them.
-            preexec_fn=None if IS_WINDOWS else partial(signal.signal, signal.SIGINT, signal.SIG_DFL),
+            preexec_fn=None
+            if IS_WINDOWS
+            else partial(signal.signal, signal.SIGINT, signal.SIG_DFL),
         )
 
 

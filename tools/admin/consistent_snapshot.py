@@ -17,8 +17,8 @@ from concurrent.futures import FIRST_EXCEPTION, ThreadPoolExecutor, wait
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Final, TypeVar
 
-from ..common.interrupts import CHECK_S
 from ...slots.hashing import SLOT_COUNT
+from ..common.interrupts import CHECK_S
 from .connection import Connection
 from .failures import AdminError, UnreachableError
 from .moving import jobs_of

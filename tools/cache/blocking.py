@@ -7,7 +7,6 @@ parent's threads and connections. Loaders run in the calling thread; see `caller
 
 import functools
 import inspect
-import os
 import threading
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from concurrent.futures import Future

@@ -5,17 +5,15 @@ the cache is closed. Each thread's event loop calls the node directly, under a l
 """
 
 import logging
-import os
 import threading
 from typing import Final
 
 import anyio
 
-from ...node.platforms import forking
 from ...node.config import Config
 from ...node.dispatch.session import Session
 from ...node.machine import Machine
-from ...node.platforms import entropy
+from ...node.platforms import entropy, forking
 from ...node.platforms.clocks import monotonic_ns
 from ...node.runtime.system.clock import EmbeddedClock, set_clock
 from .event_loops import call_soon, current_loop

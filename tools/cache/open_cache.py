@@ -4,7 +4,6 @@ Connections and background tasks belong to an event loop. They stop at the end o
 `async with cache` block. Without such a block, they start on first use and stop with the loop.
 """
 
-import os
 from collections.abc import Callable, Coroutine
 from contextlib import AsyncExitStack
 from functools import partial

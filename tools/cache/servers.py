@@ -15,10 +15,10 @@ import anyio
 import hiredis
 from attrs import define, evolve, field
 
-from ...node.platforms import sockets
 from ...node.client.channel import Command, Reply
 from ...node.client.exchange import Done, Exchange, Send
 from ...node.client.topology import Topology
+from ...node.platforms import sockets
 from ...node.platforms.clocks import monotonic
 from ...slots.address import Address
 from ...slots.hashing import key_slot

@@ -17,6 +17,7 @@ from typing import Final, Protocol
 import anyio
 
 from ...node.platforms import sockets
+from ...node.platforms.connecting import refuse_immediately
 from .event_loops import current_loop
 
 #: The Happy Eyeballs delay: how long to wait for one address before also trying the next.
@@ -206,7 +207,7 @@ async def connected(host: str, port: int, tls: ssl.SSLContext | None) -> Transpo
 
 async def connected_locally(path: str) -> Transport:
     """Connect to a Unix socket. Raise OSError on failure."""
-    return SocketWire(await _socket_to(sockets.unix_family(), path))
+    return SocketWire(await _connect(sockets.open_unix(socket.SOCK_STREAM), path))
 
 
 def _is_proactor() -> bool:
@@ -220,7 +221,7 @@ async def _first_socket(host: str, port: int) -> socket.socket:
 
     async def attempt(family: int, address: tuple[str | int, ...], is_over: anyio.Event) -> None:
         try:
-            found.append(await _socket_to(family, address))
+            found.append(await _connect(socket.socket(family), address))
             tasks.cancel_scope.cancel()
         except OSError as failure:
             failures.append(failure)
@@ -245,12 +246,14 @@ async def _first_socket(host: str, port: int) -> socket.socket:
     return found[0]
 
 
-async def _socket_to(family: int, address: str | tuple[str | int, ...]) -> socket.socket:
-    connecting = socket.socket(family, socket.SOCK_STREAM)
+async def _connect(
+    connecting: socket.socket, address: str | tuple[str | int, ...]
+) -> socket.socket:
     try:
         connecting.setblocking(False)
         if not isinstance(address, str):
             connecting.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            refuse_immediately(connecting.fileno(), str(address[0]))
         if _is_proactor():
             await asyncio.get_running_loop().sock_connect(connecting, address)
             return connecting

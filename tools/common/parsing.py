@@ -12,8 +12,6 @@ from collections.abc import Iterable
 from pathlib import Path
 from typing import Any, Final, NoReturn
 
-from ...node.platforms import shell
-
 _UNKNOWN: Final = re.compile(r"unrecognized arguments: (.*)", re.DOTALL)
 _CHOICE: Final = re.compile(r"invalid choice: '([^']*)' \(choose from (.*)\)", re.DOTALL)
 _CREDENTIALS: Final = re.compile(r"(?<=://)\S*@")
@@ -102,6 +100,8 @@ class Parser(argparse.ArgumentParser):
 
 def own_command() -> str:
     """Return the command that runs this program: its name, or its path if it isn't on PATH."""
+    from ...node.platforms import shell
+
     path, name = sys.argv[0], "clustrio"
     is_script = Path(path).name.lower() in (name, f"{name}.exe")
     return shell.quote(path) if is_script and shutil.which(name) is None else name

@@ -14,6 +14,7 @@ from ...node.client.channel import Argument as Argument
 from ...node.client.channel import Reply as Reply
 from ...node.client.channel import encode as encode
 from ...node.client.channel import slices_of
+from ...node.platforms import connecting
 
 #: The INFO fields that count internal and monitoring commands, as opposed to client traffic.
 OWN_COMMANDS: Final = tuple(
@@ -28,7 +29,7 @@ class CallError(Exception):
 
 def connect(host: str, port: int, timeout_s: float) -> socket.socket:
     """Return a connected socket with a timeout. Raise OSError on failure."""
-    opened = socket.create_connection((host, port), timeout_s)
+    opened = connecting.connect(host, port, timeout_s)
     opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     return opened
 

@@ -1,35 +1,33 @@
 """Check whether this machine has the resources for a cluster, and choose suitable timeouts."""
 
-import contextlib
-import resource
 from collections.abc import Iterator
-from pathlib import Path
 from typing import Final
 
-from ..local.machine import core_count
+from ...node.platforms import children, sockets
 
 NODE_TIMEOUT_MS: Final = 2000
 #: With more nodes per CPU, gossip alone can delay replies beyond the default timeout.
 _NODES_PER_CORE: Final = 10
 _MEMORY_PER_NODE_BYTES: Final = 25_000_000
+_DESCRIPTORS_WANTED: Final = 1 << 20
 
 
 def node_timeout_for(node_count: int) -> int:
     """Return a node timeout in milliseconds that suits the cluster size and this machine."""
-    crowding = node_count / (core_count() * _NODES_PER_CORE)
+    crowding = node_count / (children.core_count() * _NODES_PER_CORE)
     return round(NODE_TIMEOUT_MS * max(1.0, crowding * 2.5) / 500) * 500
 
 
 def advice(node_count: int, node_timeout_ms: int) -> Iterator[str]:
     """Yield resource warnings to show before the nodes start."""
-    cores = core_count()
+    cores = children.core_count()
     if node_count > cores * _NODES_PER_CORE:
         yield (
             f"{node_count} nodes on {cores} processors may take a minute to start\n"
             f"  (node timeout: {node_timeout_ms} ms; change it with --node-timeout)"
         )
     wanted = node_count * _MEMORY_PER_NODE_BYTES
-    free = _free_memory_bytes()
+    free = children.free_memory_bytes()
     if free is not None and wanted > free:
         yield (
             f"{node_count} nodes need about {wanted / 1e9:.1f} GB of memory, but only "
@@ -38,19 +36,5 @@ def advice(node_count: int, node_timeout_ms: int) -> Iterator[str]:
 
 
 def allow_many_files() -> None:
-    """Raise the open file limit to its maximum, since each link between nodes needs two."""
-    _, most = resource.getrlimit(resource.RLIMIT_NOFILE)
-    with contextlib.suppress(ValueError, OSError):
-        resource.setrlimit(resource.RLIMIT_NOFILE, (most, most))
-
-
-def _free_memory_bytes() -> int | None:
-    """Return the available memory, or None if the system doesn't report it."""
-    try:
-        lines = Path("/proc/meminfo").read_text().splitlines()
-    except OSError:
-        return None
-    for line in lines:
-        if line.startswith("MemAvailable:"):
-            return int(line.split()[1]) * 1024
-    return None
+    """Raise the open file limit, since each link between nodes needs two descriptors."""
+    sockets.raise_descriptor_limit(_DESCRIPTORS_WANTED)

@@ -1,13 +1,9 @@
 """`clustrio run`: run a command, such as a test suite, with a temporary server."""
 
 import argparse
-import contextlib
-import math
 import os
-import signal
-import subprocess
 import sys
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
 from ...node.platforms import shell

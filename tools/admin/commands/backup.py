@@ -8,11 +8,11 @@ untouched. --keep never deletes a cluster's last non-empty backup, however old i
 
 import argparse
 import json
-import os
 import tempfile
 from collections.abc import Sequence
 from pathlib import Path
 
+from ....node.platforms import files as platform_files
 from ..backup_storage import (
     NODES_FILE,
     PARTIAL,
@@ -236,12 +236,10 @@ def _commit(directory: Path, paths: Sequence[Path], files: Sequence[Json]) -> No
     _sync(_partial(nodes))
     for path in (*paths, nodes):
         _partial(path).replace(path)
-    _sync(directory)
+    platform_files.sync_directory(directory)
 
 
 def _sync(path: Path) -> None:
-    descriptor = os.open(path, os.O_RDONLY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
+    # Windows can only sync a file that is open for writing.
+    with path.open("r+b") as file:
+        platform_files.sync(file.fileno())

@@ -1,11 +1,9 @@
 """Run `--follow`, `--finish` or `--verify` with the options of `clustrio cluster import`."""
 
 import argparse
-import contextlib
 import getpass
 import re
 import sys
-from collections.abc import Iterator
 from typing import Final
 from urllib.parse import unquote
 

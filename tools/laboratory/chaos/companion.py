@@ -5,7 +5,6 @@ progress messages.
 """
 
 import os
-import subprocess
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
@@ -25,7 +24,13 @@ class Companion:
         """Run the program during the block, and then wait for it to exit."""
         environment = {**os.environ, "REDIS_URL": url}
         try:
-            process = children.start(shell.command_line(self.command), environment=environment, stdin=None, stdout=2, shares_terminal=True)
+            process = children.start(
+                shell.command_line(self.command),
+                environment=environment,
+                stdin=None,
+                stdout=2,
+                shares_terminal=True,
+            )
         except OSError as failure:
             raise LocalServerError(f"cannot run {self.command[0]}: {failure.strerror}") from None
         try:

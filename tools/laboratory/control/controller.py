@@ -255,7 +255,7 @@ class Controller:
                     stdin=subprocess.DEVNULL,
                     capture_output=True,
                     encoding="utf-8",
- errors="replace",
+                    errors="replace",
                     check=False,
                 )
                 if done.returncode:

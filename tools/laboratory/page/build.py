@@ -100,7 +100,9 @@ def build(directory: Path, pyodide: Path | None = None) -> int:
             _copy_pyodide(fetch_package(PYODIDE, Path(fetched)), target)
     loaded = [target / name for name in PYODIDE_FILES if not name.endswith(".mjs")]
     loaded.append(directory / "clustrio.zip")
-    (directory / "opening.json").write_text(_opening(sum(path.stat().st_size for path in loaded)), encoding="utf-8")
+    (directory / "opening.json").write_text(
+        _opening(sum(path.stat().st_size for path in loaded)), encoding="utf-8"
+    )
     return sum(path.stat().st_size for path in directory.rglob("*") if path.is_file())
 
 

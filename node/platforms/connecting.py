@@ -1,0 +1,64 @@
+"""Blocking TCP connections. Unlike `sockets`, this module doesn't import trio, which is slow."""
+
+import socket
+import sys
+
+if sys.platform == "win32":
+    import ctypes
+    import struct
+    from contextlib import ExitStack
+    from ipaddress import ip_address
+    from typing import Final
+
+    _winsock: Final = ctypes.WinDLL("ws2_32")
+    _SIO_TCP_INITIAL_RTO: Final = 0x98000011
+    #: TCP_INITIAL_RTO_PARAMETERS: the default round-trip time, and no SYN retransmissions.
+    _NO_SYN_RETRANSMISSIONS: Final = struct.pack("HBx", 0xFFFF, 0xFE)
+
+    def refuse_immediately(descriptor: int, address: str) -> None:
+        """Prepare a socket so that connecting to a closed port of this machine fails quickly.
+
+        Windows retries a refused connection for two seconds, which delays detecting a crashed node.
+        Only loopback can do without these retransmissions.
+        """
+        if ip_address(address).is_loopback:
+            # The result is ignored, because the connection also works without this option.
+            _winsock.WSAIoctl(
+                ctypes.c_size_t(descriptor),
+                ctypes.c_ulong(_SIO_TCP_INITIAL_RTO),
+                _NO_SYN_RETRANSMISSIONS,
+                len(_NO_SYN_RETRANSMISSIONS),
+                None,
+                0,
+                ctypes.byref(ctypes.c_ulong()),
+                None,
+                None,
+            )
+
+    def connect(host: str, port: int, timeout_s: float) -> socket.socket:
+        """Return a connected socket with a timeout, like `socket.create_connection`."""
+        failure = OSError(f"{host} has no address")
+        for family, kind, _, _, address in socket.getaddrinfo(host, port, type=socket.SOCK_STREAM):
+            try:
+                with ExitStack() as undo:
+                    opened = undo.enter_context(socket.socket(family, kind))
+                    opened.settimeout(timeout_s)
+                    refuse_immediately(opened.fileno(), str(address[0]))
+                    opened.connect(address)
+                    undo.pop_all()
+                return opened
+            except ConnectionRefusedError as refusal:
+                # Windows' own message is a long sentence, which doesn't fit into ours.
+                failure = ConnectionRefusedError(refusal.errno, "Connection refused")
+            except OSError as other:
+                failure = other
+        raise failure
+
+else:
+
+    def refuse_immediately(descriptor: int, address: str) -> None:
+        """Do nothing, because connecting to a closed port already fails immediately."""
+
+    def connect(host: str, port: int, timeout_s: float) -> socket.socket:
+        """Return a connected socket with a timeout, like `socket.create_connection`."""
+        return socket.create_connection((host, port), timeout_s)
