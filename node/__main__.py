@@ -4,7 +4,6 @@ clustrio-server [/path/to/redis.conf | -] [--directive value ...]
 """
 
 import contextlib
-import os
 import sys
 from collections.abc import Callable
 from importlib import import_module
@@ -20,7 +19,9 @@ from .config import (
     configuration_text,
     parse_command_line,
 )
+from .config.syntax import text_from
 from .core import IS_COMPILED
+from .platforms import UnsupportedError, files, process
 from .runtime.clients.idle import IdleClock
 from .runtime.clients.listeners import CannotListenError
 from .runtime.server import Server, banner
@@ -28,7 +29,6 @@ from .runtime.system.config_files import DiskFiles
 from .runtime.system.crashes import report_crashes, reporting_lack_of_memory
 from .runtime.system.garbage import tune_garbage_collector
 from .runtime.system.log import RedisLog
-from .runtime.system.process import daemonize, write_pid_file
 from .runtime.system.process_title import keep_title, own_name
 from .version import CLUSTRIO_VERSION, REDIS_VERSION
 
@@ -75,12 +75,12 @@ def main() -> int:
         return 0
     # Resolve a relative path against the initial working directory, regardless of `dir`.
     path = str(Path(line.maybe_path).absolute()) if line.maybe_path else ""
-    config = Config(DiskFiles(), directory=os.getcwd())
+    config = Config(DiskFiles(), directory=files.working_directory())
     try:
         config.load(
             configuration_text(
                 _read_file(path) if path else "",
-                sys.stdin.read() if line.reads_standard_input else "",
+                text_from(sys.stdin.buffer.read()) if line.reads_standard_input else "",
                 line.options,
             ),
         )
@@ -97,6 +97,14 @@ def _read_file(path: str) -> str:
     return DiskFiles().read(path)
 
 
+def _write_pid_file(path: str, log: RedisLog) -> None:
+    """Write the process ID to a file. A failure doesn't stop the server."""
+    try:
+        files.write_bytes(path, b"%d\n" % process.own_id())
+    except OSError as failure:
+        log.warning(f"Cannot write the pid file {path}: {failure.strerror}")
+
+
 def serve(
     config: Config, path: str, make_server: Callable[[Config, RedisLog, str], Server] = Server
 ) -> int:
@@ -105,7 +113,7 @@ def serve(
     log.warning("oO0OoO0OoO0Oo Clustrio is starting oO0OoO0OoO0Oo")
     log.warning(
         f"Clustrio version={CLUSTRIO_VERSION}, compatible with Redis version={REDIS_VERSION}, "
-        f"bits=64, pid={os.getpid()}, just started",
+        f"bits=64, pid={process.own_id()}, just started",
     )
     if path or len(sys.argv) > 1:
         log.warning("Configuration loaded")
@@ -117,9 +125,13 @@ def serve(
     for warning in config.warnings:
         log.warning(warning)
     if config.daemonize:
-        daemonize()
+        try:
+            process.daemonize()
+        except UnsupportedError as failure:
+            print(failure, file=sys.stderr)
+            return 1
     if config.pidfile or config.daemonize:
-        write_pid_file(config.pidfile or "/var/run/redis.pid", log)
+        _write_pid_file(config.pidfile or "/var/run/redis.pid", log)
     report_crashes(config)
     keep_title(config, own_name(), path)
     try:

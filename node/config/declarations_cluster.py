@@ -24,7 +24,7 @@ from .syntax import is_plain_path
 
 _IMMUTABLE: Final = Trait.IMMUTABLE
 _BACKLOG_MIN_BYTES: Final = 16 * 1024
-_NOT_PLAIN: Final = "the path must not contain spaces, quotes or backslashes"
+_NOT_PLAIN: Final = "the path must not contain spaces or quotes"
 _HOSTNAME_MAX: Final = 256
 _HOSTNAME: Final = re.compile(r"[A-Za-z0-9.-]*")
 _NODE_NAME: Final = re.compile(f"[{re.escape(limits.STORED_NAME_ALPHABET.decode())}]*")

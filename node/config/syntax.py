@@ -256,7 +256,7 @@ def configuration_text(file_text: str, standard_input: str, options: str) -> str
 
 def is_plain_path(path: str) -> bool:
     """Return whether a path can be part of an ACL rule, which is saved without quoting."""
-    return path.isprintable() and not any(letter in path for letter in " \"'\\")
+    return path.isprintable() and not any(letter in path for letter in " \"'")
 
 
 def passwords_in(text: bytes) -> list[bytes]:

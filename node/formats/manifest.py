@@ -5,6 +5,7 @@ one directory. The manifest lists the files that belong to it. An obsolete file 
 before it is deleted, so a crash never leaves an unlisted file behind. This module does no I/O.
 """
 
+from collections.abc import Callable
 from typing import Final
 
 from attrs import define, field, frozen
@@ -116,8 +117,13 @@ class Manifest:
         self.base = ManifestEntry(self.stem, 1, BASE)
 
 
-def decode_manifest_untrusted(stem: str, data: bytes) -> Manifest:
-    """Parse a manifest. Raise ManifestError if it is invalid."""
+def decode_manifest_untrusted(
+    stem: str, data: bytes, is_file_name: Callable[[str], bool] = bool
+) -> Manifest:
+    """Parse a manifest. Raise ManifestError if it is invalid.
+
+    `is_file_name` can reject further names that are dangerous on this operating system.
+    """
     manifest = Manifest(stem)
     if not data:
         raise ManifestError("Found an empty AOF manifest")
@@ -129,11 +135,13 @@ def decode_manifest_untrusted(stem: str, data: bytes) -> Manifest:
             continue
         if len(line) > _LINE_MAX:
             raise ManifestError("The AOF manifest file contains too long line")
-        _take_line(manifest, line, number)
+        _take_line(manifest, line, number, is_file_name)
     return manifest
 
 
-def _take_line(manifest: Manifest, line: bytes, number: int) -> None:
+def _take_line(
+    manifest: Manifest, line: bytes, number: int, is_file_name: Callable[[str], bool]
+) -> None:
     wrong = ManifestError(f"Invalid AOF manifest file format, line {number}: {text_from(line)!r}")
     words = maybe_split_words(text_from(line.strip(b" \t\r\n")))
     if words is None or len(words) < _WORDS or len(words) % 2:
@@ -143,7 +151,7 @@ def _take_line(manifest: Manifest, line: bytes, number: int) -> None:
     sequence = parse_integer(bytes_from(facts.get("seq", "")))
     if not name or sequence is None or sequence < 1:
         raise wrong
-    if "/" in name or name in (".", ".."):
+    if "/" in name or name in (".", "..") or not is_file_name(name):
         raise ManifestError("File can't be a path, just a filename")
     entry = ManifestEntry(name, sequence, kind)
     if kind == BASE:

@@ -1,4 +1,4 @@
-"""This process: its identity, memory, CPU time and limits. `children.py` manages others."""
+"""This process: its identity, memory and CPU time. `children.py` manages others."""
 
 import os
 import signal
@@ -55,10 +55,6 @@ if sys.platform == "win32":
 
         return pid < 1 << 31 and psutil.pid_exists(pid)
 
-    def raise_descriptor_limit(wanted: int) -> int:
-        # Sockets are handles, of which a process can have millions.
-        return wanted
-
     def daemonize() -> None:
         raise UnsupportedError(
             "daemonize is not available on Windows: use 'clustrio up --detach' or a service manager"
@@ -101,24 +97,6 @@ else:
         except PermissionError:
             pass
         return True
-
-    def raise_descriptor_limit(wanted: int) -> int:
-        """Try to allow `wanted` open files and sockets. Return how many of them are possible."""
-        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        if soft == resource.RLIM_INFINITY or soft >= wanted:
-            return wanted
-        attempt = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-        # macOS has an upper bound that is lower than the hard limit, so search for it.
-        rejected = attempt + 1
-        while attempt > soft:
-            try:
-                resource.setrlimit(resource.RLIMIT_NOFILE, (attempt, hard))
-            except (OSError, ValueError):
-                rejected = attempt
-            else:
-                soft = attempt
-            attempt = (soft + rejected) // 2
-        return soft
 
     def daemonize() -> None:
         """Continue as a child process without a terminal, and exit the parent.
@@ -259,6 +237,8 @@ def tune_allocator() -> None:
     By default, it raises both thresholds to the size of the largest freed block, up to 32 MB. The
     buffers of a large request would then stay in the heap, and add to the peak of the next one.
     """
+    # Look the function up now, because that may be impossible once memory is low.
+    _c_function("malloc_trim")
     if sys.platform == "linux" and (set_option := _c_function("mallopt")) is not None:
         set_option(_M_MMAP_THRESHOLD, _MAPPED_BYTES)
         set_option(_M_TRIM_THRESHOLD, 2 * _MAPPED_BYTES)

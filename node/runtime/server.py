@@ -20,7 +20,7 @@ from ..errors import CommandError
 from ..extensions.running import THREAD_STATE
 from ..extensions.work import Workers
 from ..machine import Machine
-from ..platforms import UnsupportedError, clocks, entropy, signals, sockets
+from ..platforms import UnsupportedError, clocks, entropy, files, process, signals, sockets
 from ..replication.shutdown import Shutdown, ShutdownOptions
 from ..sources.declaring import DECLARED
 from ..version import REDIS_VERSION
@@ -52,6 +52,7 @@ from .persistence.snapshots import temporary_snapshot_path
 from .replication.full_sync_sender import FullSyncSender
 from .replication.replica_link import ReplicaLink
 from .system.clock import SystemClock, set_clock
+from .system.config_files import enforce_file_names
 from .system.credential_files import load_credential_files
 from .system.disk import Disk
 from .system.garbage import YoungGarbage
@@ -102,14 +103,15 @@ class Server:
         self.config = config
         self.log = log
         log.role = "X" if config.is_sentinel else "M"
+        enforce_file_names(config)
         directory = os.path.dirname(config_path) or config.start_directory
         load_extensions(config, directory)
-        process = SystemProcess(
+        own_process = SystemProcess(
             ServerConfigFile(config_path) if config_path else None, is_shared=shares_process
         )
         clock = clock or SystemClock()
         self.machine = Machine(
-            config, log, entropy.new_generator(), clocks.monotonic_ns, clock, process
+            config, log, entropy.new_generator(), clocks.monotonic_ns, clock, own_process
         )
         #: The random generator of the gossip core.
         self.gossip_rng: Generator = self.machine.rng
@@ -119,7 +121,7 @@ class Server:
             Reloader(each, self.machine, self.plane.flush_awake) for each in credentials
         ]
         YoungGarbage(self.machine.chores, self.machine.keyspace.effects)
-        process.connect(self.plane.serve_while_busy, self.request_stop)
+        own_process.connect(self.plane.serve_while_busy, self.request_stop)
         self.persistence = ServerPersistence(self.machine, self.plane, log, disk)
         self.bus: Bus | None = None
         self._bus_listeners: list[sockets.Socket] = []
@@ -239,7 +241,9 @@ class Server:
         """Raise CannotListenError if this node cannot belong to a durable shard."""
         config = self.config
         reason = ""
-        if not config.cluster_enabled:
+        if not files.CAN_SYNC_DIRECTORIES:
+            reason = "Linux or macOS, because this system can't reliably sync directories"
+        elif not config.cluster_enabled:
             reason = "cluster-enabled yes, because the nodes of a shard elect its primary"
         elif not config.appendonly:
             reason = "appendonly yes, because a node must keep what it has acknowledged"
@@ -388,7 +392,7 @@ class Server:
         if not self.exit_code:
             self.log.notice(f"Removing the {what} file.")
         with contextlib.suppress(FileNotFoundError):
-            os.unlink(path)
+            files.unlink(path)
 
     async def _watch_signals(self) -> None:
         with signals.open_stop_receiver() as arrivals:
@@ -421,9 +425,9 @@ class Server:
 
     def _end_at_once(self) -> NoReturn:
         self.log.warning("You insist... exiting now.")
-        path = temporary_snapshot_path(self.config.dbfilename, os.getpid())
+        path = temporary_snapshot_path(self.config.dbfilename, process.own_id())
         self.persistence.disk.discard(path)
-        os._exit(1)
+        process.exit_now(1)
 
     async def _tick(self) -> None:
         """Tick `hz` times a second, and whenever a blocked client times out."""
@@ -507,5 +511,5 @@ def banner(config: Config) -> str:
     return (
         f"\n     o---o      Clustrio, compatible with Redis {REDIS_VERSION}\n    / \\ / \\     "
         f"Running in {config.mode} mode\n   o---o---o    Port: {config.port}\n    \\ / \\ /     "
-        f"PID: {os.getpid()}\n     o---o\n\n"
+        f"PID: {process.own_id()}\n     o---o\n\n"
     )

@@ -199,7 +199,7 @@ class User:
 
     def _add_password_file(self, path: bytes) -> None:
         if not (path and is_plain_path(text_from(path))):
-            raise RuleError("password-file needs a path without spaces, quotes or backslashes")
+            raise RuleError("password-file needs a path without spaces or quotes")
         if path not in self.password_files:
             self.password_files.append(path)
         self.flags &= ~UserFlag.NOPASS

@@ -19,7 +19,7 @@ from ...persistence.aof_buffer import AofBuffer
 from ...persistence.aof_positions import Position
 from ...persistence.aof_postponement import Postponement
 from ...persistence.status import AofState
-from ...platforms import clocks
+from ...platforms import clocks, files
 from ..system.disk import Disk, FatalDiskError, size_of, unsynced
 from .aof_increment import NewIncrement
 from .snapshots import snapshot_pieces, write_file
@@ -79,15 +79,15 @@ class AofFiles:
         """Read the manifest, or convert an old single file. Raises ManifestError, OSError."""
         stem = self._machine.config.appendfilename
         try:
-            with open(self.path(f"{stem}.manifest"), "rb") as file:
-                self.manifest = decode_manifest_untrusted(stem, file.read())
+            data = files.read_bytes(self.path(f"{stem}.manifest"))
+            self.manifest = decode_manifest_untrusted(stem, data, files.is_file_name)
         except FileNotFoundError:
             self.manifest = Manifest(stem)
-        is_moved = os.path.exists(self.path(stem))
+        is_moved = files.exists(self.path(stem))
         if self.manifest.is_empty:
-            if is_moved or os.path.exists(stem):
+            if is_moved or files.exists(stem):
                 self._adopt_old_file(is_moved)
-        elif self.manifest.has_only_old_file and not is_moved and os.path.exists(stem):
+        elif self.manifest.has_only_old_file and not is_moved and files.exists(stem):
             # Resume a conversion during which this or another server crashed before moving the
             # file.
             self._adopt_old_file(is_moved)
@@ -124,7 +124,7 @@ class AofFiles:
             disk.discard(temporary)
             raise
         finally:
-            os.close(descriptor)
+            files.close(descriptor)
         # A restart would already use the new manifest, so there is no way back.
         self.manifest = manifest
         try:
@@ -139,7 +139,7 @@ class AofFiles:
         try:
             self.save_manifest(manifest)
         except OSError:
-            os.close(descriptor)
+            files.close(descriptor)
             raise
 
     # --- opening --------------------------------------------------------------------------------
@@ -181,7 +181,7 @@ class AofFiles:
     def _use(self, descriptor: int) -> None:
         self.retire()
         self.descriptor = descriptor
-        self._increment_bytes = os.fstat(descriptor).st_size
+        self._increment_bytes = files.size_of_open(descriptor)
         self._last_sync_s = clocks.monotonic()
         self.written_position = self.synced_position = None
         self.buffer.start_file()
@@ -197,8 +197,8 @@ class AofFiles:
 
     def _measure(self) -> None:
         """Recompute the total size of the files in the manifest."""
-        files = self.manifest.files()
-        self._state.aof_bytes = sum(size_of(self.path(each.name)) for each in files)
+        entries = self.manifest.files()
+        self._state.aof_bytes = sum(size_of(self.path(each.name)) for each in entries)
 
     def plan_increment(self) -> NewIncrement | None:
         """Plan the increment for commands that arrive during a rewrite. May raise OSError.
@@ -317,8 +317,8 @@ class AofFiles:
         cleaned.history = []
         try:
             for old in manifest.history:
-                if os.path.exists(self.path(old.name)):
-                    self.disk.remove(self.path(old.name), close or os.close)
+                if files.exists(self.path(old.name)):
+                    self.disk.remove(self.path(old.name), close or files.close)
             self.save_manifest(cleaned, has_new_files=False)
         except OSError as failure:
             log.warning(f"Cannot remove old AOF files: {failure.strerror}")
@@ -492,10 +492,10 @@ class AofFiles:
     def close(self) -> None:
         """Close all files and discard pending data, when the AOF is disabled or the node stops."""
         for descriptor in self.retired:
-            os.close(descriptor)
+            files.close(descriptor)
         self.retired.clear()
         if self.descriptor is not None:
-            os.close(self.descriptor)
+            files.close(self.descriptor)
             self.descriptor = None
         self._waiting = b""
         self.buffer.take()

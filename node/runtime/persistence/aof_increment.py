@@ -9,6 +9,7 @@ and renames the manifest.
 import os
 
 from ...formats.manifest import Manifest
+from ...platforms import files
 from ..system.disk import Disk
 from .snapshots import write_file
 
@@ -52,6 +53,6 @@ class NewIncrement:
     def close(self) -> None:
         """Delete the files, unless they were installed."""
         if self._new is not None:
-            os.close(self._new)
+            files.close(self._new)
             self._disk.discard(os.path.join(self._directory, self.name))
             self._disk.discard(self._temporary)

@@ -5,7 +5,6 @@ depends on are on disk. Other clients don't wait, and each fsync covers all writ
 previous one.
 """
 
-import os
 from collections.abc import Callable
 from functools import partial
 from typing import Final, NoReturn, Protocol
@@ -37,7 +36,7 @@ def _sync(disk: Disk, descriptors: list[int], directory: str | None) -> tuple[st
         return failure.strerror or str(failure), clocks.monotonic_ns() - started_ns
     finally:
         for descriptor in descriptors:
-            os.close(descriptor)
+            disk.close(descriptor)
 
 
 class ReplySender(ReaderRegistry, Protocol):
@@ -150,7 +149,7 @@ class AofSyncer:
         self._file_number = files.buffer.file_count
         descriptors, files.retired = files.retired, []
         if files.descriptor is not None:
-            descriptors.append(os.dup(files.descriptor))
+            descriptors.append(files.disk.duplicate(files.descriptor))
         job = partial(_sync, files.disk, descriptors, files.unsynced_directory)
         if self._is_closed:
             self._on_synced(job(), None)

@@ -4,7 +4,6 @@ The event loop encodes the data between requests (`persistence/snapshot.py`). A 
 bytes to a temporary file, then syncs and installs the file. The thread never accesses the keyspace.
 """
 
-import os
 from collections.abc import Callable
 from functools import partial
 from typing import Final
@@ -15,7 +14,7 @@ from ...formats.rdb.layout import Layout
 from ...machine import Machine
 from ...persistence.snapshot import Snapshot
 from ...persistence.status import RunKind
-from ...platforms import threads
+from ...platforms import files, threads
 from ..system.disk import Disk
 from ..system.threads import ReaderRegistry, Threads
 from .snapshots import FileWriter
@@ -92,7 +91,7 @@ class BackgroundSaver:
         run = self._run
         assert run is not None
         # Use an absolute path, in case CONFIG SET dir changes the working directory.
-        path = os.path.abspath(path)
+        path = files.absolute_path(path)
         try:
             run.file = FileWriter(self._disk, path, syncs_in_portions=syncs_in_portions)
         except OSError as failure:
@@ -169,9 +168,9 @@ class BackgroundSaver:
     def close_later(self, descriptor: int) -> None:
         """Close a file in the thread, because freeing a deleted file can be slow."""
         if self._thread is None:
-            os.close(descriptor)
+            files.close(descriptor)
         else:
-            self._thread.begin(partial(os.close, descriptor), lambda *_: None)
+            self._thread.begin(partial(files.close, descriptor), lambda *_: None)
 
     def close(self) -> None:
         """Stop the thread and then the run, so that the run can't submit more jobs."""

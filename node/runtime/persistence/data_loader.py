@@ -1,6 +1,5 @@
 """Load a server's data: incrementally at startup, or in a single blocking call later."""
 
-import os
 from collections.abc import Callable, Iterator
 from functools import cache
 from typing import Final
@@ -9,7 +8,8 @@ import trio
 
 from ...formats.manifest import Manifest, ManifestError
 from ...machine import Machine
-from ...platforms import clocks
+from ...platforms import clocks, files
+from ..system.disk import size_of
 from ..system.log import RedisLog
 from .aof_files import AofFiles
 from .file_loader import LoadError, load_aof, load_snapshot
@@ -101,7 +101,7 @@ class DataLoader:
         Return False on other nodes, whose files may be worth repairing before the node starts
         serving.
         """
-        machine, config, files = self._machine, self._machine.config, self.files
+        machine, config = self._machine, self._machine.config
         cluster = machine.cluster
         if cluster is None or cluster.guard is None or cluster.my_primary is None:
             return False
@@ -110,7 +110,7 @@ class DataLoader:
         corrupt = config.appenddirname if config.appendonly else config.dbfilename
         moved = self._set_aside.move_next_to(snapshot, corrupt)
         self._clear()
-        files.manifest = Manifest(config.appendfilename)
+        self.files.manifest = Manifest(config.appendfilename)
         machine.persistence.on_snapshot_read(0, (), {})
         self._log.warning(
             "This replica cannot load its files, so it starts empty and syncs with its primary. "
@@ -121,21 +121,17 @@ class DataLoader:
 
     def _everything(self, path: str) -> Iterator[None]:
         """Load all data from the files that the configuration specifies."""
-        machine, config, files = self._machine, self._machine.config, self.files
+        machine, config, aof = self._machine, self._machine.config, self.files
         if config.appendonly:
-            total_bytes = sum(
-                os.path.getsize(files.path(each.name))
-                for each in files.manifest.files()
-                if os.path.exists(files.path(each.name))
-            )
-            if not files.manifest.is_empty:
+            total_bytes = sum(size_of(aof.path(each.name)) for each in aof.manifest.files())
+            if not aof.manifest.is_empty:
                 machine.loading.begin(total_bytes, config.appenddirname)
-                yield from load_aof(machine, files.manifest, config.appenddirname, self.files.disk)
+                yield from load_aof(machine, aof.manifest, config.appenddirname, aof.disk)
                 self._log.notice(
                     f"DB loaded from append only file: {self._elapsed_s():.3f} seconds"
                 )
-        elif os.path.exists(path):
-            machine.loading.begin(os.path.getsize(path), path)
+        elif files.exists(path):
+            machine.loading.begin(files.size_of(path), path)
             is_primary = config.replicaof is None and not machine.keyspace.is_replica
             yield from load_snapshot(machine, path, drop_expired=is_primary)
             self._log.notice(f"DB loaded from disk: {self._elapsed_s():.3f} seconds")

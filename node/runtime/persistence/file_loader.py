@@ -23,6 +23,7 @@ from ...formats.rdb import (
 from ...machine import Machine
 from ...persistence.aof_positions import estimate_offset, is_position
 from ...persistence.replay import Replay, ReplayError
+from ...platforms import files
 from ..system.disk import Disk
 
 #: The chunk size. A chunk takes a few milliseconds to load.
@@ -53,7 +54,7 @@ def load_snapshot(
 
 def _open(path: str) -> IO[bytes]:
     try:
-        return open(path, "rb", buffering=0)
+        return files.open_for_reading(path)
     except FileNotFoundError:
         raise
     except OSError as failure:
@@ -64,7 +65,7 @@ def _read_snapshot(
     machine: Machine, file: IO[bytes], path: str, drop_expired: bool, replaces: bool
 ) -> Iterator[bytes]:
     """Load a snapshot; the last item yielded is the input read beyond its end."""
-    total_bytes = os.fstat(file.fileno()).st_size
+    total_bytes = files.size_of_open(file.fileno())
     sink = KeyspaceSink(
         machine.keyspace,
         now_ms=machine.clock.now_ms,
@@ -118,10 +119,10 @@ def _read_snapshot(
 
 def load_aof(machine: Machine, manifest: Manifest, directory: str, disk: Disk) -> Iterator[None]:
     """Load all files of an AOF in order. Raises LoadError."""
-    files = manifest.files()
-    for number, each in enumerate(files):
+    entries = manifest.files()
+    for number, each in enumerate(entries):
         path = os.path.join(directory, each.name)
-        is_last = number == len(files) - 1
+        is_last = number == len(entries) - 1
         started_ms = machine.clock.unix_time_us() // 1000
         try:
             with _open(path) as file:
@@ -287,7 +288,7 @@ class _Tail:
                 self._disk.truncate(descriptor, offset)
                 self._disk.sync(descriptor)
             finally:
-                os.close(descriptor)
+                files.close(descriptor)
         except OSError as failure:
             raise LoadError(f"Error truncating the AOF file {path}: {failure.strerror}") from None
 

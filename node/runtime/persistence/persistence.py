@@ -14,7 +14,8 @@ from ...formats.manifest import ManifestError
 from ...machine import Machine
 from ...persistence.aof_positions import ShardStream
 from ...persistence.status import AofState, RunKind
-from ...platforms import clocks
+from ...platforms import clocks, process
+from ...platforms import files as file_system
 from ..system.disk import Disk
 from ..system.log import RedisLog
 from .aof_files import AofFiles
@@ -117,8 +118,8 @@ class ServerPersistence:
         self._log.notice("Background saving started")
         self.saver.write(
             rdb_layout(self._machine),
-            temporary_snapshot_path(config.dbfilename, os.getpid()),
-            partial(install_snapshot, self.disk, os.path.abspath(config.dbfilename)),
+            temporary_snapshot_path(config.dbfilename, process.own_id()),
+            partial(install_snapshot, self.disk, file_system.absolute_path(config.dbfilename)),
             syncs_in_portions=config.rdb_save_incremental_fsync,
         )
 
@@ -190,7 +191,7 @@ class ServerPersistence:
         is_snapshot = config.aof_use_rdb_preamble
         self.saver.write(
             base_layout(machine, is_snapshot=is_snapshot),
-            temporary_base_path(config.appenddirname, os.getpid()),
+            temporary_base_path(config.appenddirname, process.own_id()),
             partial(files.install_base, is_snapshot=is_snapshot),
             syncs_in_portions=config.aof_rewrite_incremental_fsync,
         )

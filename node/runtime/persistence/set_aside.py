@@ -12,6 +12,7 @@ from typing import Final
 
 from ...formats.rdb.layout import write_whole
 from ...machine import Machine
+from ...platforms import files
 from ..system.disk import Disk
 from .snapshots import install_snapshot, rdb_layout, write_file
 
@@ -34,7 +35,7 @@ class SetAsideFiles:
         Like SAVE, this blocks the node. It only happens after a failure.
         """
         machine, disk = self._machine, self._disk
-        path = next(p for p in map(_path_at, count(machine.clock.now_ms)) if not os.path.exists(p))
+        path = next(p for p in map(_path_at, count(machine.clock.now_ms)) if not files.exists(p))
         wanted = None if slots is None else frozenset(slots)
         self._may_exist = True
         disk.make_directory(_DIRECTORY)
@@ -56,7 +57,7 @@ class SetAsideFiles:
         if not self._may_exist:
             return []
         try:
-            names = sorted(filter(_SNAPSHOT_NAME.fullmatch, os.listdir(_DIRECTORY)))
+            names = sorted(filter(_SNAPSHOT_NAME.fullmatch, files.list_directory(_DIRECTORY)))
         except OSError as failure:
             # After another error, such as too many open files, the next call tries again.
             self._may_exist = not isinstance(failure, FileNotFoundError)

@@ -14,7 +14,7 @@ from ...formats.rewriting import CommandLayout
 from ...machine import Machine
 from ...observe.data_size import memory_use
 from ...persistence.aof_buffer import timestamp_line
-from ...platforms import clocks
+from ...platforms import clocks, files, process
 from ..system.disk import Disk
 
 #: With `rdb-save-incremental-fsync`, the file is synced after every this many bytes.
@@ -101,7 +101,7 @@ def write_file(disk: Disk, path: str, pieces: Iterable[bytes], *, syncs_in_porti
             file.write(piece)
         file.sync()
     except OSError:
-        os.close(file.descriptor)
+        files.close(file.descriptor)
         disk.discard(path)
         raise
     disk.close(file.descriptor)
@@ -129,7 +129,7 @@ def temporary_base_path(directory: str, pid: int | str) -> str:
 
 def save_snapshot(machine: Machine, disk: Disk, path: str) -> None:
     """Write a snapshot and replace the old one. Raises OSError."""
-    temporary = temporary_snapshot_path(path, os.getpid())
+    temporary = temporary_snapshot_path(path, process.own_id())
     in_portions = machine.config.rdb_save_incremental_fsync
     write_file(disk, temporary, snapshot_pieces(machine), syncs_in_portions=in_portions)
     install_snapshot(disk, path, temporary)

@@ -3,13 +3,13 @@
 The files are unlinked immediately, so they disappear with the process. They are never synced.
 """
 
-import os
 import weakref
 from collections.abc import Callable
 from functools import partial
 from typing import Final
 
 from ...machine import Machine
+from ...platforms import files, process
 from ..system.disk import Disk
 from .snapshots import temporary_spill_path
 
@@ -26,7 +26,9 @@ class _File:
     def read(self, start: int, size_bytes: int) -> bytes:
         block = b""
         while len(block) < size_bytes:
-            if not (more := os.pread(self.descriptor, size_bytes - len(block), start + len(block))):
+            if not (
+                more := files.read_at(self.descriptor, size_bytes - len(block), start + len(block))
+            ):
                 raise OSError(0, "a temporary file has been truncated")
             block += more
         return block
@@ -56,7 +58,7 @@ class SpillFiles:
         return partial(file.read, file.size_bytes - len(block), len(block))
 
     def _create(self) -> _File:
-        path = temporary_spill_path(self._machine.config.dbfilename, os.getpid())
+        path = temporary_spill_path(self._machine.config.dbfilename, process.own_id())
         file = _File(self._disk.create(path, 0o600))
         weakref.finalize(file, self._close, file.descriptor)
         self._disk.unlink(path)

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from ...machine import Machine
+from ...platforms import files, process
 from ..system.disk import Disk, temporary_path
 from .snapshots import (
     temporary_base_path,
@@ -46,7 +47,7 @@ def _matches(pattern: str) -> Iterator[tuple[str, int]]:
     prefix, suffix = name.split(_ANY)
     found: list[str] = []
     with contextlib.suppress(OSError):  # The code that uses the directory will report the error.
-        found = os.listdir(directory or ".")
+        found = files.list_directory(directory or ".")
     for each in found:
         middle = each.removeprefix(prefix).removesuffix(suffix)
         if each == f"{prefix}{middle}{suffix}" and middle.isdecimal():
@@ -55,12 +56,4 @@ def _matches(pattern: str) -> Iterator[tuple[str, int]]:
 
 def _is_alive(pid: int) -> bool:
     """Return whether another process has this ID. In a container, we may have reused it."""
-    if pid == os.getpid():
-        return False
-    try:
-        os.kill(pid, 0)
-    except (ProcessLookupError, OverflowError):
-        return False
-    except PermissionError:
-        pass
-    return True
+    return pid != process.own_id() and process.is_running(pid)

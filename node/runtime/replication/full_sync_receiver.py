@@ -25,7 +25,7 @@ from ...formats.rdb import (
     SnapshotReader,
     SoundnessCheck,
 )
-from ...platforms import threads
+from ...platforms import files, process, threads
 from ...replication.replica import EOF_MARK_BYTES, FullResync, LinkError, Transfer
 from ...scripting.functions import Functions
 from ..clients.dataplane import DataPlane
@@ -71,7 +71,7 @@ class FullSyncReceiver:
         )
         pieces = _Pieces(transfer, self._counted(receive))
         wanted = machine.config.dbfilename
-        path = temporary_transfer_path(wanted, os.getpid())
+        path = temporary_transfer_path(wanted, process.own_id())
         try:
             if is_direct:
                 # The append-only file starts with the snapshot, so it is also needed on disk.
@@ -146,7 +146,7 @@ class FullSyncReceiver:
         def sync() -> None:
             descriptor = disk.open(path, os.O_RDWR)
             try:
-                if os.fstat(descriptor).st_size > size_bytes:
+                if files.size_of_open(descriptor) > size_bytes:
                     disk.truncate(descriptor, size_bytes)
                 disk.sync(descriptor)
             finally:
@@ -196,10 +196,10 @@ class FullSyncReceiver:
         The old data still exists at this point, and must not be deleted for such a snapshot.
         """
         machine = self._machine
-        if os.path.getsize(path) > _SMALL_BYTES:
+        if files.size_of(path) > _SMALL_BYTES:
             return
         probe = Keyspace(machine.keyspace.database_count, False, machine.clock, machine.rng)
-        with open(path, "rb") as file, _corruption_errors():
+        with files.open_for_reading(path) as file, _corruption_errors():
             sink, reader = self._reader(probe, lambda _: None)
             reader.feed(file.read())
             reader.finish()
@@ -466,7 +466,7 @@ def _corruption_errors() -> Iterator[None]:
 
 
 async def _read(path: str) -> AsyncGenerator[bytes, None]:
-    with open(path, "rb") as file:  # noqa: ASYNC230
+    with files.open_for_reading(path) as file:
         while piece := file.read(_PIECE_BYTES):
             yield piece
 

@@ -5,7 +5,6 @@ connections that the data plane owns. The other replicas in the group can get at
 ahead of a slow replica, which is dropped if it reads nothing for `repl-timeout`.
 """
 
-import os
 from typing import Final
 
 import trio
@@ -15,7 +14,7 @@ from ...formats.rdb import Dialect, RdbLayout
 from ...formats.rdb.layout import write_whole
 from ...persistence.snapshot import Snapshot
 from ...persistence.status import RunKind
-from ...platforms import sockets
+from ...platforms import files, sockets
 from ...replication.primary import Peer, PeerState
 from ..clients.connection import Connection
 from ..clients.dataplane import DataPlane
@@ -237,8 +236,8 @@ class FullSyncSender:
         path = self._machine.config.dbfilename
         try:
             # Blocking reads are fine, since the file was just written and is in the page cache.
-            with open(path, "rb") as file:  # noqa: ASYNC230
-                size = os.fstat(file.fileno()).st_size
+            with files.open_for_reading(path) as file:
+                size = files.size_of_open(file.fileno())
                 for peer in peers:
                     peer.state = PeerState.TRANSFER
                 await self._send(peers, b"$%d\r\n" % size)

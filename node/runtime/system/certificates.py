@@ -14,6 +14,7 @@ from typing import Final
 
 from ...config import Config
 from ...dispatch.records import Certificate, Records
+from ...platforms import files
 from .reloading import CredentialError
 from .tls import TlsContexts, TlsSetupError, is_tls_wanted, make_contexts
 
@@ -74,7 +75,7 @@ class TlsFiles:
 
 def _digest(path: Path) -> bytes:
     try:
-        return sha256(path.read_bytes()).digest()
+        return sha256(files.read_bytes(path)).digest()
     except OSError:
         # If the file is required, creating the contexts reports the error.
         return b""
@@ -85,7 +86,7 @@ def _authorities(config: Config) -> list[Path]:
     paths = [Path(config.tls_ca_cert_file)] if config.tls_ca_cert_file else []
     if directory := config.tls_ca_cert_dir:
         try:
-            paths += Path(directory).iterdir()
+            paths += (Path(directory, name) for name in files.list_directory(directory))
         except OSError as failure:
             raise CredentialError(f"Failed to load CA certificates: {failure}") from None
     return paths
@@ -112,7 +113,7 @@ def _read(path: str | Path | None) -> list[Certificate]:
     if not path:
         return []
     try:
-        texts: list[str] = _PEM.findall(Path(path).read_text("latin-1"))
+        texts: list[str] = _PEM.findall(files.read_bytes(path).decode("latin-1"))
         return [parse_certificate(ssl.PEM_cert_to_DER_cert(text)) for text in texts]
     except (OSError, ValueError, IndexError):
         # The CA directory may contain unrelated files, which don't affect TLS.

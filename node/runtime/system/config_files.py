@@ -1,13 +1,13 @@
 """File system access for the configuration."""
 
 import contextlib
-import glob
 import os
-import stat
-from pathlib import Path
+from functools import partial
 from typing import Final
 
-from ...config.syntax import text_from
+from ...config import Config
+from ...config.syntax import ConfigFileError, text_from
+from ...platforms import files
 from .disk import Disk
 
 _PRIVATE: Final = 0o600
@@ -18,16 +18,34 @@ class DiskFiles:
 
     def read(self, path: str) -> str:
         """Return the contents of a file, preserving invalid UTF-8."""
-        return text_from(Path(path).read_bytes())
+        return text_from(files.read_bytes(path))
 
     def glob(self, pattern: str) -> list[str]:
         """Return the matching paths, sorted."""
-        return sorted(glob.glob(pattern))
+        return files.matching_paths(pattern)
 
     def enter_directory(self, path: str) -> str:
         """Change the working directory and return its absolute path."""
-        os.chdir(path)
-        return os.getcwd()
+        files.enter_directory(path)
+        return files.working_directory()
+
+
+def enforce_file_names(config: Config) -> None:
+    """Reject names that would lead out of `dir` on this system, such as `C:x` or `NUL` on Windows.
+
+    Raises ConfigFileError for the current values, and makes CONFIG SET fail for later ones.
+    """
+
+    def problem(directive: str) -> str | None:
+        name = config.text_of(directive)
+        if files.is_file_name(name):
+            return None
+        return f"{directive} can't be {name!r}, which is not a valid file name on this system"
+
+    for directive in ("dbfilename", "appendfilename", "appenddirname"):
+        if (reason := problem(directive)) is not None:
+            raise ConfigFileError(None, "", reason)
+    config.on_change("dbfilename", partial(problem, "dbfilename"))
 
 
 def replace_file(path: str, data: bytes) -> None:
@@ -37,16 +55,10 @@ def replace_file(path: str, data: bytes) -> None:
     files with users and directives contain passwords.
     """
     disk = Disk()
-    try:
-        old = os.stat(path)
-    except FileNotFoundError:
-        old = None
 
     def keep_access(descriptor: int) -> None:
-        if old is not None:
-            with contextlib.suppress(PermissionError):
-                os.fchown(descriptor, old.st_uid, old.st_gid)
-            os.fchmod(descriptor, stat.S_IMODE(old.st_mode))
+        with contextlib.suppress(FileNotFoundError):
+            files.copy_access(path, descriptor)
 
-    os.close(disk.replace(path, data, mode=_PRIVATE, claim=keep_access))
+    files.close(disk.replace(path, data, mode=_PRIVATE, claim=keep_access))
     disk.sync_directory(os.path.dirname(path))

@@ -9,16 +9,17 @@ import errno
 import faulthandler
 import mmap
 import os
-import signal
 import sys
 from collections.abc import Iterator
-from typing import Final
+from typing import Final, TextIO
 
 from ...config import Config
 from ...dispatch.kernel import Log
+from ...platforms import files
 
 #: Address space held in reserve and released so that the final log line can be written.
 _RESERVE_BYTES: Final = 2 * 1024 * 1024
+_APPEND: Final = os.O_WRONLY | os.O_CREAT | os.O_APPEND
 
 
 def report_crashes(config: Config) -> None:
@@ -26,12 +27,12 @@ def report_crashes(config: Config) -> None:
 
     The log file stays open, because it cannot be opened during a crash.
     """
-    file = sys.stdout
+    file: TextIO | int = sys.stdout
     if config.logfile:
         # If the file cannot be opened, nothing else can be logged either, which is reported
         # elsewhere.
         with contextlib.suppress(OSError):
-            file = open(config.logfile, "a", encoding="utf-8")  # noqa: SIM115
+            file = files.open_descriptor(config.logfile, _APPEND, 0o666)
 
     def apply() -> None:
         if config.crash_log_enabled:
@@ -66,8 +67,3 @@ def _is_lack_of_memory(failure: BaseException | None) -> bool:
         or (isinstance(failure, OSError) and failure.errno == errno.ENOMEM)
         or _is_lack_of_memory(failure.__cause__)
     )
-
-
-def crash() -> None:
-    """Crash with a segmentation fault, for DEBUG SEGFAULT."""
-    os.kill(os.getpid(), signal.SIGSEGV)

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Mapping
 from functools import partial
-from pathlib import Path
 from typing import Any, Final
 
 from ...config import Config
@@ -11,6 +10,7 @@ from ...config.syntax import ConfigError, text_from
 from ...dispatch.acl.accounts import Accounts
 from ...dispatch.acl.userfile import Hashes, UserFileError, read_passwords
 from ...machine import Machine
+from ...platforms import files
 from .config_files import replace_file
 from .reloading import Credential, CredentialError, read_file
 
@@ -23,7 +23,7 @@ class ServerUserFile:
 
     def read(self) -> bytes:
         """Return the contents of the file."""
-        return Path(self.path).read_bytes()
+        return files.read_bytes(self.path)
 
     def replace(self, text: bytes) -> None:
         """Replace the contents atomically."""
@@ -153,4 +153,4 @@ def load_credential_files(machine: Machine) -> list[Credential[Any]]:
 
 
 def _read_bytes(path: bytes) -> bytes:
-    return Path(text_from(path)).read_bytes()
+    return files.read_bytes(text_from(path))

@@ -10,6 +10,8 @@ import os
 from collections.abc import Callable
 from typing import Final, NoReturn
 
+from ...platforms import files, process
+
 _MODE: Final = 0o644
 
 
@@ -28,7 +30,7 @@ def unsynced(error: str | None) -> FatalDiskError:
 def size_of(path: str) -> int:
     """Return the size of a file, or 0 if it doesn't exist."""
     try:
-        return os.stat(path).st_size
+        return files.size_of(path)
     except FileNotFoundError:
         return 0
 
@@ -43,58 +45,58 @@ class Disk:
 
     def open(self, path: str, flags: int, mode: int = _MODE) -> int:
         """Open a file for writing and return its descriptor."""
-        return os.open(path, flags | os.O_CLOEXEC, mode)
+        return files.open_descriptor(path, flags, mode)
 
     def write(self, descriptor: int, data: bytes | memoryview) -> int:
         """Make a single write call, and return the number of bytes written."""
-        return os.write(descriptor, data)
+        return files.write(descriptor, data)
 
     def overwrite(self, descriptor: int, data: bytes) -> None:
         """Overwrite the start of a file. The data must fit in one sector."""
-        os.pwrite(descriptor, data, 0)
+        files.write_at(descriptor, data, 0)
 
     def sync(self, descriptor: int) -> None:
         """Wait until all written data is on disk."""
-        os.fsync(descriptor)
+        files.sync(descriptor)
 
     def close(self, descriptor: int) -> None:
-        os.close(descriptor)
+        files.close(descriptor)
+
+    def duplicate(self, descriptor: int) -> int:
+        """Return a second descriptor for an open file."""
+        return files.duplicate(descriptor)
 
     def rename(self, old: str, new: str) -> None:
         """Rename a file, replacing any existing file."""
-        os.rename(old, new)
+        files.replace(old, new)
 
     def link(self, path: str, other: str) -> None:
         """Create a hard link."""
-        os.link(path, other)
+        files.link(path, other)
 
     def unlink(self, path: str) -> None:
         """Delete a file."""
-        os.unlink(path)
+        files.unlink(path)
 
     def truncate(self, descriptor: int, size: int) -> None:
         """Truncate a file."""
-        os.ftruncate(descriptor, size)
+        files.truncate(descriptor, size)
 
     def make_directory(self, path: str) -> None:
         """Create a directory durably, unless it exists."""
         try:
-            os.mkdir(path, 0o755)
+            files.make_directory(path, 0o755)
         except FileExistsError:
             return
         self.sync_directory(os.path.dirname(path))
 
     def sync_directory(self, path: str) -> None:
         """Wait until a directory's entries are on disk."""
-        descriptor = os.open(path or ".", os.O_RDONLY | os.O_CLOEXEC)
-        try:
-            os.fsync(descriptor)
-        finally:
-            os.close(descriptor)
+        files.sync_directory(path)
 
     def give_up(self) -> NoReturn:
         """Exit immediately, because state that must be on disk cannot be written."""
-        os._exit(1)
+        process.exit_now(1)
 
     # --- compound operations ----------------------------------------------------------------------
 
@@ -116,7 +118,7 @@ class Disk:
     def remove(self, path: str, close: Callable[[int], None]) -> None:
         """Unlink a large file, and pass its last descriptor to `close`, which frees the blocks."""
         try:
-            descriptor = os.open(path, os.O_RDONLY)
+            descriptor = files.open_descriptor(path, os.O_RDONLY)
         except OSError:
             # The file isn't readable, or too many files are open. Fall back to a slower, direct
             # unlink.
@@ -125,7 +127,7 @@ class Disk:
         try:
             self.unlink(path)
         except OSError:
-            os.close(descriptor)
+            files.close(descriptor)
             raise
         close(descriptor)
 
@@ -144,7 +146,7 @@ class Disk:
         Returns the open descriptor of the new file. Call `sync_directory` afterwards to make the
         replacement durable.
         """
-        temporary = temporary_path(path, os.getpid())
+        temporary = temporary_path(path, process.own_id())
         descriptor = self.create(temporary, mode)
         try:
             self.write_all(descriptor, data)
@@ -154,7 +156,7 @@ class Disk:
                 claim(descriptor)
             self.rename(temporary, path)
         except OSError:
-            os.close(descriptor)
+            files.close(descriptor)
             self.discard(temporary)
             raise
         return descriptor

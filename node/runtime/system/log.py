@@ -6,12 +6,11 @@ Process ID, role (C during startup, M primary, S replica, X sentinel), time,
 level, text.
 """
 
-import os
 import sys
 import traceback
 from typing import Final, TextIO
 
-from ...platforms import clocks
+from ...platforms import clocks, files, process
 from .clock import unix_time_us
 
 LEVELS: Final = ("debug", "verbose", "notice", "warning", "nothing")
@@ -34,7 +33,7 @@ class RedisLog:
         now = unix_time_us() / 1e6
         stamp = clocks.format_local_time("%d %b %Y %H:%M:%S", now)
         line = (
-            f"{os.getpid()}:{self.role} {stamp}.{int(now * 1000) % 1000:03d} "
+            f"{process.own_id()}:{self.role} {stamp}.{int(now * 1000) % 1000:03d} "
             f"{_MARKS[level]} {text}\n"
         )
         self.write_raw(line)
@@ -43,8 +42,7 @@ class RedisLog:
         """Write text without a prefix. Errors are ignored so that they can't stop the server."""
         if self.path:
             try:
-                with open(self.path, "a", encoding="utf-8", errors="replace") as file:
-                    file.write(text)
+                files.write_bytes(self.path, text.encode("utf-8", "replace"), append=True)
             except OSError as failure:
                 _to(sys.stderr, f"Cannot write the log {self.path}: {failure.strerror}\n{text}")
         else:
@@ -72,10 +70,16 @@ class RedisLog:
         self.write_raw("".join(traceback.format_exception(failure)))
 
 
-def _to(stream: TextIO, text: str) -> None:
+def _to(stream: TextIO | None, text: str) -> None:
     """Write to a standard stream, which the parent process may have closed."""
+    if stream is None:
+        return
     try:
-        stream.write(text)
+        try:
+            stream.write(text)
+        except UnicodeEncodeError:
+            # For example, pipes use a legacy encoding on Windows.
+            stream.write(text.encode("ascii", "backslashreplace").decode())
         stream.flush()
     except (OSError, ValueError):
         # The stream has no reader anymore.

@@ -3,12 +3,13 @@
 * A new version is written to a temporary file, synced and renamed, and then the directory is
   synced. So a crash at any point leaves a complete file.
 * The file is locked, so two processes can never act as the same node. Each version is a new file,
-  so the lock is acquired again for each.
+  so the lock is acquired again for each. Redis locks the file in the same way.
+* Where an open file can't be replaced, the lock is on a separate file, which is never deleted.
 """
 
-import fcntl
 import os
 from collections import deque
+from functools import partial
 from typing import Final, NoReturn
 
 from ....gossip.nodes_conf import (
@@ -17,6 +18,7 @@ from ....gossip.nodes_conf import (
     decode_nodes_conf,
     encode_nodes_conf,
 )
+from ...platforms import files
 from .disk import Disk
 
 #: The descriptor of an old version is closed after this many newer versions.
@@ -31,7 +33,7 @@ class NodesFile:
     """The nodes.conf of one process."""
 
     def __init__(self, path: str, disk: Disk | None = None) -> None:
-        self.path = os.path.abspath(path)
+        self.path = files.absolute_path(path)
         self._disk = disk or Disk()
         self._locked: int | None = None
         #: PERFORMANCE: the descriptors of old versions, which are closed later. Closing one deletes
@@ -42,16 +44,20 @@ class NodesFile:
     def load(self) -> StoredCluster | None:
         """Lock and read the file. Return None if it doesn't exist. May raise NodesFileError."""
         try:
-            descriptor = os.open(self.path, os.O_RDWR)
+            self._claim()
+            data = files.read_bytes(self.path)
         except FileNotFoundError:
             return None
+        except BlockingIOError:
+            raise NodesFileError(
+                f"Sorry, the cluster configuration file {self.path} is already used by a different "
+                "Redis Cluster node. Please make sure that different nodes use different cluster "
+                "configuration files."
+            ) from None
         except OSError as failure:
             raise NodesFileError(
                 f"Cannot open the cluster config file {self.path}: {failure.strerror}"
             ) from None
-        self._lock(descriptor)
-        with open(self.path, "rb") as file:
-            data = file.read()
         try:
             return decode_nodes_conf(data)
         except NodesConfError as damage:
@@ -61,30 +67,34 @@ class NodesFile:
                 "Restore it from a backup, or remove it to start as a new node."
             ) from None
 
-    def _lock(self, descriptor: int) -> None:
-        try:
-            _lock(descriptor)
-        except BlockingIOError:
-            os.close(descriptor)
-            raise NodesFileError(
-                f"Sorry, the cluster configuration file {self.path} is already used by a different "
-                "Redis Cluster node. Please make sure that different nodes use different cluster "
-                "configuration files."
-            ) from None
+    def _claim(self) -> None:
+        """Acquire the lock, unless it is already held. May raise BlockingIOError or OSError."""
         if self._locked is not None:
-            os.close(self._locked)
+            return
+        if files.CAN_REPLACE_OPEN_FILES:
+            descriptor = files.open_descriptor(self.path, os.O_RDWR)
+        else:
+            descriptor = files.open_descriptor(f"{self.path}.lock", os.O_RDWR | os.O_CREAT)
+        try:
+            files.try_lock(descriptor)
+        except OSError:
+            files.close(descriptor)
+            raise
         self._locked = descriptor
 
     def save(self, stored: StoredCluster, must_sync: bool) -> None:
         """Replace the file durably."""
-        descriptor = self._disk.replace(
-            self.path, encode_nodes_conf(stored), must_sync=must_sync, claim=_lock
-        )
-        if self._locked is not None:
-            self._retired.append(self._locked)
-            if len(self._retired) > _RETIRED_MAX:
-                os.close(self._retired.popleft())
-        self._locked = descriptor
+        replace = partial(self._disk.replace, self.path, encode_nodes_conf(stored))
+        if files.CAN_REPLACE_OPEN_FILES:
+            descriptor = replace(must_sync=must_sync, claim=files.try_lock)
+            if self._locked is not None:
+                self._retired.append(self._locked)
+                if len(self._retired) > _RETIRED_MAX:
+                    files.close(self._retired.popleft())
+            self._locked = descriptor
+        else:
+            self._claim()
+            files.close(replace(must_sync=must_sync))
         if must_sync:
             self._disk.sync_directory(os.path.dirname(self.path))
 
@@ -95,11 +105,7 @@ class NodesFile:
     def close(self) -> None:
         """Release the lock."""
         while self._retired:
-            os.close(self._retired.pop())
+            files.close(self._retired.pop())
         if self._locked is not None:
-            os.close(self._locked)
+            files.close(self._locked)
             self._locked = None
-
-
-def _lock(descriptor: int) -> None:
-    fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)

@@ -11,6 +11,7 @@ from typing import Final
 from ....gossip.durable.encoding import numbers_from, pair_text
 from ....gossip.durable.records import Position
 from ....gossip.durable.state import NOWHERE
+from ...platforms import files
 from .disk import Disk
 from .log import RedisLog
 
@@ -30,7 +31,7 @@ class PositionFile:
     def read(self) -> tuple[Position, bool]:
         """Return the recorded position, and whether it is guaranteed to be the latest."""
         try:
-            with open(self._path, "rb") as file:
+            with files.open_for_reading(self._path) as file:
                 text = file.read(_SIZE_BYTES).decode("ascii")
             numbers, _, boot_id = text.strip().partition(" ")
             return Position(*numbers_from(numbers)), bool(boot_id) and boot_id == self._boot_id
@@ -61,5 +62,5 @@ class PositionFile:
     def close(self) -> None:
         """Release the descriptor."""
         if self._descriptor is not None:
-            os.close(self._descriptor)
+            files.close(self._descriptor)
             self._descriptor = None

@@ -1,8 +1,6 @@
 """Information about the server's process, and operations on it."""
 
-import os
 import platform
-import resource
 import sys
 from collections.abc import Callable
 from typing import Final
@@ -10,12 +8,7 @@ from typing import Final
 from ...dispatch.process import ConfigFile, CpuTimes
 from ...dispatch.session import Session
 from ...errors import CommandError
-from ...platforms import clocks, polling
-from .crashes import crash
-from .memory import group_limit_bytes
-
-_STATM: Final = "/proc/self/statm"
-_BOOT_ID: Final = "/proc/sys/kernel/random/boot_id"
+from ...platforms import clocks, files, polling, process
 
 
 class SystemProcess:
@@ -27,13 +20,11 @@ class SystemProcess:
         self._is_shared = is_shared
         self._serve_others: Callable[[Session], None] | None = None
         self._stop: Callable[[int], None] | None = None
-        name = os.uname()
-        self.executable: Final = os.path.abspath(sys.argv[0]) if sys.argv[0] else sys.executable
-        self.system_name: Final = f"{name.sysname} {name.release} {name.machine}"
+        self.executable: Final = files.absolute_path(sys.argv[0]) if sys.argv[0] else sys.executable
+        self.system_name: Final = process.system_name()
         self.polling: Final = polling.NAME
         self.compiler_version: Final = _compiler_version()
-        self._page_bytes: Final = os.sysconf("SC_PAGE_SIZE")
-        self.total_memory_bytes: Final = self._page_bytes * os.sysconf("SC_PHYS_PAGES")
+        self.total_memory_bytes: Final = process.total_memory_bytes()
         self.startup_bytes: Final = self.resident_bytes()
 
     def connect(self, serve_others: Callable[[Session], None], stop: Callable[[int], None]) -> None:
@@ -55,7 +46,7 @@ class SystemProcess:
             raise CommandError(
                 b"ERR This node shares its process with other nodes, which would also terminate"
             )
-        crash()
+        process.crash()
 
     def stop(self, exit_code: int) -> None:
         """Start an orderly shutdown."""
@@ -65,47 +56,31 @@ class SystemProcess:
     @property
     def process_id(self) -> int:
         """The process ID. Not cached, because a daemon gets a new one later."""
-        return os.getpid()
+        return process.own_id()
 
     @property
     def boot_id(self) -> str:
         """An ID that changes on every boot, or an empty string if the system has none."""
-        try:
-            with open(_BOOT_ID, encoding="ascii") as file:
-                return file.read().strip()
-        except OSError:
-            return ""
+        return process.boot_id()
 
     def resident_bytes(self) -> int:
         """Return the current resident memory, or its peak if the current value is unavailable."""
-        try:
-            statm = os.open(_STATM, os.O_RDONLY)
-            try:
-                return int(os.read(statm, 100).split()[1]) * self._page_bytes
-            finally:
-                os.close(statm)
-        except OSError:
-            highest = resource.getrusage(resource.RUSAGE_SELF).ru_maxrss
-            return highest if sys.platform == "darwin" else highest * 1024
+        return process.resident_bytes()
 
     def group_limit_bytes(self) -> int:
         """Return the process's tightest cgroup memory limit, or 0. May raise OSError."""
-        return group_limit_bytes()
+        return process.group_limit_bytes()
 
     def cpu_times(self) -> CpuTimes:
         """Return the CPU time used so far."""
-        own = resource.getrusage(resource.RUSAGE_SELF)
-        children = resource.getrusage(resource.RUSAGE_CHILDREN)
-        main = own
-        if sys.platform == "linux":
-            main = resource.getrusage(resource.RUSAGE_THREAD)
+        own, children, main = process.cpu_use()
         return CpuTimes(
-            system_s=own.ru_stime,
-            user_s=own.ru_utime,
-            children_system_s=children.ru_stime,
-            children_user_s=children.ru_utime,
-            main_thread_system_s=main.ru_stime,
-            main_thread_user_s=main.ru_utime,
+            system_s=own.system_s,
+            user_s=own.user_s,
+            children_system_s=children.system_s,
+            children_user_s=children.user_s,
+            main_thread_system_s=main.system_s,
+            main_thread_user_s=main.user_s,
         )
 
 

@@ -6,10 +6,9 @@ Without it, all nodes forked by one supervisor would look the same.
 import sys
 from typing import Final
 
-from setproctitle import setproctitle
-
 from ...config import Config
 from ...config.declarations_network import TITLE_PART
+from ...platforms import process
 
 SERVER_NAME: Final = "clustrio-server"
 
@@ -25,7 +24,7 @@ def keep_title(config: Config, name: str, config_path: str) -> None:
 
     def show() -> None:
         if config.set_proc_title:
-            setproctitle(title_of(config, name, config_path))
+            process.set_title(title_of(config, name, config_path))
 
     config.on_change("proc-title-template", show)
     show()

@@ -6,14 +6,13 @@ credentials stay in effect, and the file is tried again at every poll.
 """
 
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final, Protocol, TypeVar
 
 import trio
 
 from ...dispatch.records import Records, Reloads
 from ...machine import Machine
-from ...platforms import threads
+from ...platforms import files, threads
 from .clock import set_clock
 
 T = TypeVar("T")
@@ -51,7 +50,7 @@ class Credential(Protocol[T]):
 def read_file(path: str) -> bytes:
     """Return the contents of a file, or raise CredentialError."""
     try:
-        return Path(path).read_bytes()
+        return files.read_bytes(path)
     except OSError as failure:
         raise CredentialError(f"cannot read '{path}': {failure.strerror or failure}") from None
 

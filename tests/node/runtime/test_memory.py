@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.node.runtime.system.memory import group_limit_bytes
+from clustrio.node.platforms.process import group_limit_under
 from clustrio.tools.common.wire import Caller
 from clustrio.tools.dev.bench.limit.trial import MB, memory_of
 
@@ -35,7 +35,7 @@ def test_the_tightest_group_decides(
     for name, text in (texts | {"proc/self/cgroup": groups}).items():
         (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
         (tmp_path / name).write_text(text)
-    assert group_limit_bytes(tmp_path) == limit
+    assert group_limit_under(tmp_path) == limit
 
 
 @pytest.mark.slow

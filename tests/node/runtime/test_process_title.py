@@ -2,7 +2,7 @@
 
 import pytest
 
-from clustrio.node.runtime.system import process_title
+from clustrio.node.platforms import process
 from clustrio.node.runtime.system.process_title import keep_title, title_of
 
 from ..harness import MemoryNode
@@ -25,7 +25,7 @@ def test_the_template_is_filled_in(settings: dict[str, str | int], title: str) -
 
 def test_a_new_template_is_obeyed_at_once(monkeypatch: pytest.MonkeyPatch) -> None:
     shown: list[str] = []
-    monkeypatch.setattr(process_title, "setproctitle", shown.append)
+    monkeypatch.setattr(process, "set_title", shown.append)
     node = MemoryNode(port=7000)
     keep_title(node.machine.config, "node", "")
     node.call("CONFIG", "SET", "proc-title-template", "{port} {title}")

@@ -25,7 +25,7 @@ from .....node.config import Config
 from .....node.core import IS_COMPILED
 from .....node.data.clock import Clock
 from .....node.machine import Machine
-from .....node.platforms import clocks, entropy, polling, sockets, threads
+from .....node.platforms import clocks, entropy, polling, process, sockets, threads
 from .....node.runtime.clients.containment import FATAL_BUGS_VARIABLE
 from .....node.runtime.system.config_files import DiskFiles
 from .....node.runtime.system.log import RedisLog
@@ -86,6 +86,7 @@ def _install() -> None:
             lambda is_unix_time: calls.time_ns() if is_unix_time else calls.monotonic_ns()
         )
     vars(polling).update(Poller=vars(polling)["EpollPoller"])
+    vars(process).update(USES_LINUX_FEATURES=True)
     vars(sockets).update(INHERITS_OPTIONS=True)
     patch_trio()
     os.environ[FATAL_BUGS_VARIABLE] = "1"
