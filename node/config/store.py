@@ -38,6 +38,7 @@ INCLUDE_DEPTH_MAX: Final = 16
 
 _BAD_DIRECTIVE: Final = "Bad directive or wrong number of arguments"
 _WRONG_NUMBER: Final = "wrong number of arguments"
+_FILE_NAMES: Final = ("dbfilename", "appendfilename", "appenddirname")
 #: Directives that can be replaced by a directive with the suffix `-file`.
 _SECRETS_WITH_FILES: Final = ("requirepass", "cluster-secret")
 #: Additions to the warning that a directive has no effect.
@@ -65,6 +66,10 @@ class Files(Protocol):
 
     def enter_directory(self, path: str) -> str:
         """Change the working directory and return its absolute path."""
+        ...
+
+    def is_file_name(self, name: str) -> bool:
+        """Return whether this system accepts `name` as the name of an ordinary file."""
         ...
 
 
@@ -193,6 +198,7 @@ class Config(AllDirectives):
                 words = text.split(" ") if text else []
             try:
                 new_values.append(directive.parse(words, self.__dict__[directive.attribute]))
+                self._check_file_name(directive, text)
             except RefusedError as refused:
                 raise _set_failed(name.lower(), refused.reason) from None
         self._apply(chosen, new_values)
@@ -248,6 +254,11 @@ class Config(AllDirectives):
                 raise _set_failed(name.lower(), reason)
         for _, directive in changed:
             self._warn_if_unsupported(directive)
+
+    def _check_file_name(self, directive: AnyDirective, name: str) -> None:
+        """Reject names that lead out of `dir` on this system, such as `C:x` or `NUL` on Windows."""
+        if directive.name in _FILE_NAMES and self._files and not self._files.is_file_name(name):
+            raise RefusedError(f"{name!r} is not a valid file name on this system")
 
     def _hooks_of(self, directive: AnyDirective) -> list[Hook]:
         hooks = self._hooks.get(directive.name, [])
@@ -370,6 +381,7 @@ class Config(AllDirectives):
         current = self.__dict__[directive.attribute]
         is_first = directive.name not in self._loaded
         self.__dict__[directive.attribute] = directive.parse_in_file(words, current, is_first)
+        self._check_file_name(directive, " ".join(words))
         self._loaded.add(directive.name)
         if directive.name == "dir":
             reason = self._enter_directory()

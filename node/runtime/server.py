@@ -52,7 +52,6 @@ from .persistence.snapshots import temporary_snapshot_path
 from .replication.full_sync_sender import FullSyncSender
 from .replication.replica_link import ReplicaLink
 from .system.clock import SystemClock, set_clock
-from .system.config_files import enforce_file_names
 from .system.credential_files import load_credential_files
 from .system.disk import Disk
 from .system.garbage import YoungGarbage
@@ -103,7 +102,6 @@ class Server:
         self.config = config
         self.log = log
         log.role = "X" if config.is_sentinel else "M"
-        enforce_file_names(config)
         directory = os.path.dirname(config_path) or config.start_directory
         load_extensions(config, directory)
         own_process = SystemProcess(

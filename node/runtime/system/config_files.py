@@ -2,11 +2,9 @@
 
 import contextlib
 import os
-from functools import partial
 from typing import Final
 
-from ...config import Config
-from ...config.syntax import ConfigFileError, text_from
+from ...config.syntax import text_from
 from ...platforms import files
 from .disk import Disk
 
@@ -29,23 +27,9 @@ class DiskFiles:
         files.enter_directory(path)
         return files.working_directory()
 
-
-def enforce_file_names(config: Config) -> None:
-    """Reject names that would lead out of `dir` on this system, such as `C:x` or `NUL` on Windows.
-
-    Raises ConfigFileError for the current values, and makes CONFIG SET fail for later ones.
-    """
-
-    def problem(directive: str) -> str | None:
-        name = config.text_of(directive)
-        if files.is_file_name(name):
-            return None
-        return f"{directive} can't be {name!r}, which is not a valid file name on this system"
-
-    for directive in ("dbfilename", "appendfilename", "appenddirname"):
-        if (reason := problem(directive)) is not None:
-            raise ConfigFileError(None, "", reason)
-    config.on_change("dbfilename", partial(problem, "dbfilename"))
+    def is_file_name(self, name: str) -> bool:
+        """Return whether this system accepts `name` as the name of an ordinary file."""
+        return files.is_file_name(name)
 
 
 def replace_file(path: str, data: bytes) -> None:

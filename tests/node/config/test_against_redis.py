@@ -61,6 +61,9 @@ class DiskFiles:
     def glob(self, pattern: str) -> list[str]:
         return sorted(map(str, self.directory.glob(pattern)))
 
+    def is_file_name(self, name: str) -> bool:
+        return True
+
     def enter_directory(self, path: str) -> str:
         if not path:
             raise FileNotFoundError(ENOENT, os.strerror(ENOENT))  # What chdir says to that.

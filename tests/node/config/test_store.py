@@ -30,6 +30,9 @@ class MemoryFiles:
     def glob(self, pattern: str) -> list[str]:
         return sorted(path for path in self.texts if path.startswith(pattern.rstrip("*")))
 
+    def is_file_name(self, name: str) -> bool:
+        return True
+
     def enter_directory(self, path: str) -> str:
         if path not in self.directories:
             raise FileNotFoundError(2, "No such file or directory")
