@@ -25,8 +25,6 @@ StrPath = str | os.PathLike[str]
 CAN_REPLACE_OPEN_FILES: Final[bool] = sys.platform != "win32"
 #: Whether `sync_directory` guarantees that names survive a power failure.
 CAN_SYNC_DIRECTORIES: Final[bool] = sys.platform != "win32"
-#: Whether a backslash separates the parts of a path.
-HAS_BACKSLASH_PATHS: Final[bool] = sys.platform == "win32"
 
 #: Windows ignores trailing dots and spaces, and a device name is reserved with any extension.
 _SPECIAL_ON_WINDOWS: Final = re.compile(
