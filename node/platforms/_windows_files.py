@@ -21,6 +21,7 @@ if sys.platform == "win32":
 
     _READ: Final = 0x8000_0000
     _WRITE: Final = 0x4000_0000
+    _READ_ATTRIBUTES: Final = 0x80
     _DELETE: Final = 0x1_0000
     _WRITE_ACL: Final = 0x4_0000
     _SHARE_EVERYTHING: Final = 7
@@ -40,10 +41,12 @@ if sys.platform == "win32":
     _REPLACE_OPEN_FILE: Final = 3
     _ACCESS_DENIED: Final = 5
     _SHARING_VIOLATION: Final = 32
+    _LOCK_VIOLATION: Final = 33
     #: How long to wait for another program, such as a virus scanner, to close a file.
     _PATIENCE_S: Final = 1.0
     #: A locked byte can't be read by other processes, so lock one far beyond the end of the file.
-    _LOCKED_OFFSET: Final = 1 << 30
+    #: This is the upper half of its offset.
+    _LOCKED_OFFSET_HIGH: Final = 1 << 8
     _seeking: Final = threading.Lock()
 
     class _SecurityAttributes(ctypes.Structure):
@@ -72,6 +75,8 @@ if sys.platform == "win32":
     )
     _close_handle: Final = _function("kernel32", "CloseHandle", _FLAG, _HANDLE)
     _flush: Final = _function("kernel32", "FlushFileBuffers", _FLAG, _HANDLE)
+    _lock: Final = _function("kernel32", "LockFile", _FLAG, _HANDLE, *[_NUMBER] * 4)
+    _unlock: Final = _function("kernel32", "UnlockFile", _FLAG, _HANDLE, *[_NUMBER] * 4)
     _change_file: Final = _function(
         "kernel32", "SetFileInformationByHandle", _FLAG, _HANDLE, _NUMBER, _POINTER, _NUMBER
     )
@@ -135,7 +140,7 @@ if sys.platform == "win32":
     def open_descriptor(path: StrPath, flags: int, mode: int = 0o644) -> int:
         access = _WRITE if flags & os.O_WRONLY else _READ | _WRITE if flags & os.O_RDWR else _READ
         # fstat needs to read the attributes, which write access doesn't include.
-        access |= 0x80
+        access |= _READ_ATTRIBUTES
         how = _CREATE_NEW if flags & os.O_EXCL else _CREATION[flags & (os.O_CREAT | os.O_TRUNC)]
         security = None if mode & 0o077 else ctypes.byref(_private_attributes())
         handle = _patiently(
@@ -168,15 +173,15 @@ if sys.platform == "win32":
             return os.write(descriptor, data)
 
     def try_lock(descriptor: int) -> None:
-        try:
-            with _positioned(descriptor, _LOCKED_OFFSET):
-                msvcrt.locking(descriptor, msvcrt.LK_NBLCK, 1)
-        except PermissionError:
-            raise BlockingIOError(errno.EAGAIN, "the file is locked") from None
+        if not _lock(msvcrt.get_osfhandle(descriptor), 0, _LOCKED_OFFSET_HIGH, 1, 0):
+            failure = _last_error()
+            if failure.winerror == _LOCK_VIOLATION:
+                raise BlockingIOError(errno.EAGAIN, "the file is locked")
+            raise failure
 
     def unlock(descriptor: int) -> None:
-        with _positioned(descriptor, _LOCKED_OFFSET):
-            msvcrt.locking(descriptor, msvcrt.LK_UNLCK, 1)
+        if not _unlock(msvcrt.get_osfhandle(descriptor), 0, _LOCKED_OFFSET_HIGH, 1, 0):
+            raise _last_error()
 
     def sync_directory(path: StrPath) -> None:
         # This works on NTFS in practice, but it isn't documented, so a failure isn't an error.
