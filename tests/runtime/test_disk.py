@@ -21,6 +21,7 @@ def test_a_replaced_file_has_the_new_contents(tmp_path: Path) -> None:
     assert os.listdir(tmp_path) == ["file"]
 
 
+@pytest.mark.posix
 def test_a_replaced_file_keeps_its_permissions_and_a_new_one_is_private(tmp_path: Path) -> None:
     path = tmp_path / "file"
     replace_file(str(path), b"secret")

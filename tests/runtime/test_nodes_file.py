@@ -29,6 +29,7 @@ def _open_versions(path: Path) -> int:
     return sum(place.startswith(str(path)) for place in places)
 
 
+@pytest.mark.posix
 @pytest.mark.skipif(not Path("/proc/self/fd").exists(), reason="descriptors are not to be seen")
 def test_many_versions_leave_few_descriptors_and_none_at_the_end(
     tmp_path: Path, stored: StoredCluster
