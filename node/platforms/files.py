@@ -63,9 +63,6 @@ if sys.platform == "win32":
     def open_for_reading(path: StrPath) -> BinaryIO:
         return open(path, "rb", opener=open_descriptor)
 
-    def open_directory_lock(directory: StrPath) -> int:
-        return open_descriptor(os.path.join(directory, "clustrio.lock"), os.O_RDWR | os.O_CREAT)
-
     def is_file_name(name: str) -> bool:
         return is_windows_file_name(name)
 
@@ -126,10 +123,6 @@ else:
     def unlock(descriptor: int) -> None:
         """Release the lock that `try_lock` acquired."""
         fcntl.flock(descriptor, fcntl.LOCK_UN)
-
-    def open_directory_lock(directory: StrPath) -> int:
-        """Return a descriptor that stands for a directory in `try_lock`. This may create a file."""
-        return open_descriptor(directory, os.O_RDONLY)
 
     def copy_access(source: StrPath, descriptor: int) -> None:
         """Give an open file the permissions and, if possible, the owner of `source`."""

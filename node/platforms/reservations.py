@@ -8,7 +8,7 @@ import errno
 import os
 import socket
 import sys
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from pathlib import Path
 
 from . import USES_LINUX_FEATURES
@@ -42,9 +42,6 @@ if sys.platform == "win32":
         except PermissionError:
             # Another socket has SO_EXCLUSIVEADDRUSE, or Hyper-V has reserved a range of ports.
             raise OSError(errno.EADDRINUSE, "Address already in use") from None
-
-    def after_fork(callback: Callable[[], None]) -> None:
-        """Do nothing, because Windows can't fork."""
 
 else:
     import fcntl
@@ -86,10 +83,6 @@ else:
     def _bind(holder: socket.socket, address: tuple[str, int]) -> None:
         holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         holder.bind(address)
-
-    def after_fork(callback: Callable[[], None]) -> None:
-        """Call a function in each child that this process forks."""
-        os.register_at_fork(after_in_child=callback)
 
 
 @contextlib.contextmanager

@@ -1,6 +1,7 @@
 """Signals that stop this process, and interrupting the main thread from another thread.
 
-Windows has no way to send SIGTERM. Ctrl-Break takes its place there, and Ctrl-C is SIGINT.
+Windows has no way to send SIGTERM. Ctrl-Break and `children.stop` take its place there, and Ctrl-C
+is SIGINT.
 """
 
 import _thread
@@ -12,6 +13,8 @@ from types import FrameType
 from typing import Final
 
 import trio
+
+from . import children
 
 if sys.platform == "win32":
     _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGBREAK)
@@ -39,6 +42,7 @@ else:
 
 def open_stop_receiver() -> AbstractContextManager[AsyncIterator[int]]:
     """Receive the signals that ask this process to stop. This only works in the main thread."""
+    children.accept_stop_requests()
     return trio.open_signal_receiver(*_STOP_SIGNALS)
 
 

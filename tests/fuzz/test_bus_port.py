@@ -19,9 +19,9 @@ from clustrio.gossip import limits, messages
 from clustrio.gossip.epochs import MAX_LEAP
 from clustrio.gossip.state import bitmap_of
 from clustrio.gossip.wire import encode
+from clustrio.node.platforms.children import resident_bytes
 from clustrio.tools.local.bootstrap import running, settle
 from clustrio.tools.local.node import Node
-from clustrio.tools.local.server_process import rss_bytes
 from clustrio.tools.local.shape import slot_ranges
 from clustrio.tools.local.views import wait_until
 
@@ -151,7 +151,7 @@ def not_let_in(victim: Node, others: Sequence[Node]) -> str:
 
 
 def bombard(victim: Node, frames: Sequence[bytes], count: int, random: Random) -> None:
-    first_rss_bytes = rss_bytes(victim.pid)
+    first_rss_bytes = resident_bytes(victim.pid)
     understood_before = received_count(victim)
     left = count
     while left > 0:
@@ -159,7 +159,7 @@ def bombard(victim: Node, frames: Sequence[bytes], count: int, random: Random) -
         send_batch(victim, [broken(random.choice(frames), random) for _ in range(size)])
         left -= size
         assert victim.is_running, victim.log()[-3000:]
-    assert rss_bytes(victim.pid) - first_rss_bytes < GROWTH_BYTES_MAX
+    assert resident_bytes(victim.pid) - first_rss_bytes < GROWTH_BYTES_MAX
     # Most never get beyond the parser; enough must, or this tests the parser alone.
     assert received_count(victim) - understood_before > count // 6
 
@@ -224,7 +224,7 @@ def test_absurd_epochs_under_a_known_name_are_not_believed(nodes: list[Node], ep
 def test_idle_and_slow_strangers_keep_no_member_out(nodes: list[Node], seed: int) -> None:
     random = Random(f"idle {seed}")
     victim, epoch = nodes[2], nodes[2].cluster_info()["cluster_current_epoch"]
-    first_rss_bytes = rss_bytes(victim.pid)
+    first_rss_bytes = resident_bytes(victim.pid)
     begun = encode(messages.Ping(stranger_header(random)))
     with contextlib.ExitStack() as stack:
         for number in range(400):
@@ -242,20 +242,20 @@ def test_idle_and_slow_strangers_keep_no_member_out(nodes: list[Node], seed: int
             for byte in begun[2000:2100]:
                 link.sendall(bytes([byte]))
         assert_unharmed(nodes, epoch)
-        assert rss_bytes(victim.pid) - first_rss_bytes < GROWTH_BYTES_MAX
+        assert resident_bytes(victim.pid) - first_rss_bytes < GROWTH_BYTES_MAX
     assert_unharmed(nodes, epoch)
 
 
 def test_a_stranger_who_asks_and_does_not_listen_is_cut_off(nodes: list[Node], seed: int) -> None:
     victim, ping = nodes[2], encode(messages.Ping(stranger_header(Random(f"deaf {seed}"))))
-    first_rss_bytes = rss_bytes(victim.pid)
+    first_rss_bytes = resident_bytes(victim.pid)
     sent_bytes = 0
     with connect(victim) as link, contextlib.suppress(ConnectionError):
         while sent_bytes < GROWTH_BYTES_MAX:
             link.sendall(ping * 100)
             sent_bytes += len(ping) * 100
     assert sent_bytes < GROWTH_BYTES_MAX, "nobody cut us off"
-    assert rss_bytes(victim.pid) - first_rss_bytes < GROWTH_BYTES_MAX
+    assert resident_bytes(victim.pid) - first_rss_bytes < GROWTH_BYTES_MAX
     settle(nodes)
 
 

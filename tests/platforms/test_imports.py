@@ -39,7 +39,10 @@ def shipped_modules() -> list[str]:
     for package in ("extension", "gossip", "node", "slots", "tools"):
         for path in (ROOT / package).rglob("*.py"):
             parts = path.relative_to(ROOT).with_suffix("").parts
-            is_foreign = path.name.startswith("_windows") and sys.platform != "win32"
+            is_foreign = any(
+                path.name.startswith(prefix) and sys.platform != system
+                for prefix, system in (("_windows", "win32"), ("_fork_", "linux"))
+            )
             if parts[:2] != ("tools", "dev") and not is_foreign:
                 names.append(".".join(["clustrio", *parts]).removesuffix(".__init__"))
     return sorted(names)

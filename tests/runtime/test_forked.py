@@ -8,7 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.tools.local.forks import Fork, ForkServer
+from clustrio.node.platforms.children import Process
+from clustrio.node.platforms.launching import ForkServer
+from clustrio.tools.local.forks import MODULE
 from clustrio.tools.local.server_process import CLUSTRIO, ServerProcess, StartError
 
 from ..support.forked import fork_server
@@ -65,14 +67,14 @@ def parent_of(pid: int) -> int:
     return int(Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[1])
 
 
-def start_sleeper(forge: ForkServer) -> Fork:
+def start_sleeper(forge: ForkServer) -> Process:
     """A server that only has to be there."""
     return forge.start("clustrio.node.__main__", ["--port", "0"], (0, 1, 2))
 
 
 def test_who_kills_the_forge_gets_another(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.chdir(tmp_path)
-    forge = ForkServer()
+    forge = ForkServer(MODULE)
     lost = start_sleeper(forge)
     os.kill(parent_of(lost.pid), signal.SIGKILL)
     assert lost.wait(30) == -signal.SIGKILL
@@ -84,7 +86,7 @@ def test_who_kills_the_forge_gets_another(monkeypatch: pytest.MonkeyPatch, tmp_p
 
 def test_a_forked_program_has_a_forge_of_its_own(tmp_path: Path) -> None:
     text = (
-        "import os\nfrom clustrio.tests.runtime.test_forked import *\nforge = ForkServer()\n"
+        "import os\nfrom clustrio.tests.runtime.test_forked import *\nforge = ForkServer(MODULE)\n"
         "first = parent_of(start_sleeper(forge).pid)\n"
         "if os.fork():\n    os.wait()\n"
         "else:\n    print(parent_of(start_sleeper(forge).pid) != first)"

@@ -5,7 +5,6 @@ passes through it. The run without TLS shows that the recording would contain a 
 """
 
 import socket
-import subprocess
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -15,9 +14,10 @@ import pytest
 import redis
 import trustme
 
+from clustrio.node.platforms import children
 from clustrio.tools.admin import cli
 from clustrio.tools.local.ports import BUS_OFFSET, reserve_port
-from clustrio.tools.local.server_process import CLUSTRIO, guarded
+from clustrio.tools.local.server_process import CLUSTRIO
 
 from ..support.recording import recording
 from ..support.waiting import PATIENCE_S, wait_for
@@ -90,7 +90,7 @@ class Recorded:
             (home / "node.conf").write_text("\n".join(lines))
             certificate = authority.issue_cert(name).private_key_and_cert_chain_pem
             certificate.write_to_path(home / "node.pem")
-            process = subprocess.Popen(guarded([*CLUSTRIO, "node.conf"]), cwd=home)
+            process = children.start([*CLUSTRIO, "node.conf"], directory=home)
             stack.callback(process.wait)
             stack.callback(process.kill)
             self.nodes.append(stack.enter_context(redis.Redis(name, port, **self.options)))

@@ -2,6 +2,7 @@
 
 import os
 import socket
+import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import closing, contextmanager
@@ -9,11 +10,20 @@ from contextlib import closing, contextmanager
 import pytest
 
 from clustrio import Server
+from clustrio.node.platforms import users
 from clustrio.tools.common.wire import Caller, Wire
-from clustrio.tools.local.peer_user import peer_user_id
 from clustrio.tools.up import cli
 
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="needs sock_diag")
+_as_root = pytest.mark.skipif(users.own_user() != 0, reason="only root can act as another user")
+_CLIENT = """
+import os, socket, sys
+if sys.argv[1]:
+    os.seteuid(int(sys.argv[1]))
+with socket.socket() as connection:
+    connection.connect((b"127.0.0.1", int(sys.argv[2])))
+    connection.sendall(sys.argv[3].encode() + b"\\r\\n")
+    print(connection.recv(1000).decode())
+"""
 
 
 @contextmanager
@@ -25,12 +35,9 @@ def _as_another_user() -> Iterator[None]:
         os.seteuid(0)
 
 
-def _ask_as_another_user(server: Server, *words: str) -> str:
-    # A socket belongs to the user who created it.
-    with _as_another_user():
-        connection = socket.socket()
-    with connection:
-        return _ask(server, connection, *words)
+def _ask_from_another_process(server: Server, request: str, user: str = "65534") -> str:
+    command = [sys.executable, "-I", "-S", "-c", _CLIENT, user, str(server.port), request]
+    return subprocess.run(command, capture_output=True, text=True, check=True).stdout.strip()
 
 
 def _ask(server: Server, connection: socket.socket, *words: str) -> str:
@@ -40,18 +47,23 @@ def _ask(server: Server, connection: socket.socket, *words: str) -> str:
     return str(wire.read())
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+@pytest.mark.posix
+@_as_root
 def test_other_users_need_a_password() -> None:
     with Server() as server, closing(Caller(server.port)) as owner:
-        # Let the server finish its imports before the whole process changes its user.
-        owner.call("PING")
-        assert _ask_as_another_user(server, "SET", "key", "value").startswith("DENIED")
+        assert _ask_from_another_process(server, "SET key value").startswith("-DENIED")
         assert owner.call("DBSIZE") == 0
         owner.call("CONFIG", "SET", "requirepass", "secret")
-        assert _ask_as_another_user(server, "AUTH", "secret") == "b'OK'"
+        assert _ask_from_another_process(server, "AUTH secret") == "+OK"
 
 
-@pytest.mark.skipif(os.geteuid() != 0, reason="only root can act as another user")
+def test_other_processes_of_the_owner_are_admitted() -> None:
+    with Server() as server:
+        assert _ask_from_another_process(server, "PING", user="") == "+PONG"
+
+
+@pytest.mark.posix
+@_as_root
 def test_the_owner_is_admitted_while_the_program_acts_as_another_user() -> None:
     with Server() as server, closing(Caller(server.port)) as first, socket.socket() as second:
         # The other user may not be able to read the modules that the first request imports.
@@ -66,9 +78,9 @@ def test_a_closed_connection_has_no_user() -> None:
         socket.create_connection(listener.getsockname()) as client,
         listener.accept()[0] as accepted,
     ):
-        assert peer_user_id(accepted) == os.geteuid()
+        assert users.is_from(accepted, users.own_user())
         client.close()
-        assert peer_user_id(accepted) is None
+        assert not users.is_from(accepted, users.own_user())
 
 
 def test_protected_mode_is_on_and_debug_is_local() -> None:

@@ -6,12 +6,12 @@ time. Forking is only safe on Linux, so other systems start a new interpreter ea
 
 import os
 import subprocess
-import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from tempfile import TemporaryFile
 from typing import IO
 
+from clustrio.tools.local.forks import forge
 from clustrio.tools.local.server_process import RunningProcess
 
 from .platforms import IS_LINUX
@@ -25,16 +25,8 @@ def _start(
     environment: Mapping[str, str] | None = None,
 ) -> RunningProcess:
     """Run a module's `main` in a new process, with `files` as its standard streams."""
-    if IS_LINUX:
-        from clustrio.tools.local.forks import forge
-
-        descriptors = [file.fileno() for file in files]
-        return forge.start(module, words, descriptors, directory=directory, environment=environment)
-    given, out, errors = files
-    command = [sys.executable, "-m", module, *words]
-    return subprocess.Popen(
-        command, stdin=given, stdout=out, stderr=errors, cwd=directory, env=environment
-    )
+    descriptors = [file.fileno() for file in files]
+    return forge.start(module, words, descriptors, directory=directory, environment=environment)
 
 
 def fork_server(words: Sequence[str], directory: Path, log: IO[bytes]) -> RunningProcess:

@@ -24,6 +24,7 @@ from typing import TYPE_CHECKING, Final, Self
 from attrs import evolve
 
 from ...node.client.nodes import own_line
+from ...node.platforms import sockets
 from ...node.platforms.clocks import monotonic
 from ...slots.hashing import key_slot
 from ...slots.slotset import SlotSet
@@ -79,6 +80,8 @@ CLIENTS_SIDE: Final = "clients"
 _PATIENCE_S: Final = 5.0
 #: How many times `reset` restarts the nodes to restore their original roles before giving up.
 _STARTS_MAX: Final = 3
+#: macOS allows only 256 open files by default, which the links between six nodes would use up.
+_DESCRIPTORS_MIN: Final = 4096
 _NOT_RUNNING: Final = "the cluster is not running: use `with`, or call start()"
 
 Side = Node | int | str | Iterable[Node | int | str]
@@ -187,8 +190,9 @@ class LocalCluster:
         if self._engine is not None:
             raise LocalServerError("the cluster is already running")
         atexit.register(self.close)
+        sockets.raise_descriptor_limit(_DESCRIPTORS_MIN)
         try:
-            self._files = ClusterDirectory(self._wanted_directory, watched=self.mode == THREADS)
+            self._files = ClusterDirectory(self._wanted_directory)
             self._stack.callback(self._files.close)
             if self._internal.reports:
                 self.reports = self._stack.enter_context(ReportSocket())
@@ -256,7 +260,7 @@ class LocalCluster:
             return ThreadEngine()
         from .processes import ProcessEngine
 
-        return ProcessEngine(self._files.path)
+        return ProcessEngine(keeps_data=not self._files.is_ours)
 
     def _start_all(self, *, is_fresh: bool) -> None:
         if is_fresh:
@@ -295,7 +299,7 @@ class LocalCluster:
                 f"{self.seed} {self._starts} {plan.index}",
                 is_fresh,
                 plan.index in self._full_disks,
-                "" if self.reports is None else self.reports.path,
+                "" if self.reports is None else self.reports.address,
             )
             for node, plan in ((node, self._plans[node.index]) for node in nodes)
         ]

@@ -7,13 +7,13 @@ connections, the file was left behind by a crash and is removed.
 import contextlib
 import json
 import os
-import socket
 from collections.abc import Iterator
 from pathlib import Path
 from urllib.parse import urlsplit
 
 from attrs import asdict, frozen
 
+from ...node.platforms import connecting
 from .errors import LocalServerError
 from .state_files import DEFAULT_NAME, running_clusters, state_path
 
@@ -95,7 +95,7 @@ def _maybe_read(name: str) -> ControlAddress | None:
     try:
         address = ControlAddress(**json.loads(path.read_text(encoding="utf-8")))
         parts = urlsplit(address.url)
-        socket.create_connection((parts.hostname or "", parts.port or 0), 2.0).close()
+        connecting.connect(parts.hostname or "", parts.port or 0, 2.0).close()
     except FileNotFoundError:
         return None
     except (OSError, ValueError, TypeError):

@@ -5,17 +5,15 @@ directory specified by the caller is kept.
 """
 
 import shutil
-import subprocess
 import tempfile
 from pathlib import Path
 from typing import Final
 
+from ...node.platforms import children
 from .errors import LocalServerError
 
 MARK: Final = ".clustrio"
 LOG_FILE: Final = "node.log"
-#: Removes the directory after reading a line or EOF. EOF arrives however the parent process exits.
-_WATCHER: Final = 'read _; rm -rf -- "$0"'
 
 
 def node_directories(path: Path) -> list[Path]:
@@ -35,9 +33,9 @@ def delete_data(directory: Path) -> None:
 class ClusterDirectory:
     """A directory that is removed after use, if it is temporary."""
 
-    def __init__(self, wanted: Path | None, *, watched: bool) -> None:
+    def __init__(self, wanted: Path | None, *, prefix: str = "clustrio-local-") -> None:
         self.is_ours = wanted is None
-        self._watcher: subprocess.Popen[bytes] | None = None
+        self._remover: children.DirectoryRemover | None = None
         if wanted is not None:
             self.path = wanted.absolute()
             try:
@@ -45,16 +43,8 @@ class ClusterDirectory:
             except OSError as failure:
                 raise LocalServerError(f"cannot write to {self.path}: {failure.strerror}") from None
             return
-        self.path = Path(tempfile.mkdtemp(prefix="clustrio-local-"))
-        self._mark()
-        if watched:
-            self._watcher = subprocess.Popen(
-                ["/bin/sh", "-c", _WATCHER, str(self.path)],
-                stdin=subprocess.PIPE,
-                start_new_session=True,
-            )
-
-    def _mark(self) -> None:
+        self.path = Path(tempfile.mkdtemp(prefix=prefix))
+        self._remover = children.DirectoryRemover(self.path)
         (self.path / MARK).touch()
 
     def empty(self) -> None:
@@ -64,10 +54,5 @@ class ClusterDirectory:
 
     def close(self) -> None:
         """Remove the directory if it is temporary."""
-        if not self.is_ours:
-            return
-        shutil.rmtree(self.path, ignore_errors=True)
-        if self._watcher is not None:
-            # A forked process may keep the pipe open, so closing it would not be enough.
-            self._watcher.communicate(b"\n")
-            self._watcher = None
+        if self._remover is not None:
+            self._remover.remove()

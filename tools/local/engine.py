@@ -1,13 +1,13 @@
 """The interface for starting, stopping and freezing nodes, as threads or as processes."""
 
 import os
-import shlex
 import shutil
 from collections.abc import Mapping, Sequence
 from typing import Protocol
 
 from attrs import frozen
 
+from ...node.platforms import children
 from .errors import LocalServerError
 from .scripted import ScriptedReply
 from .shape import NodePlan
@@ -65,11 +65,11 @@ def command_words(server: Command | None) -> tuple[str, ...] | None:
     """Split and validate the command of an external server. None stands for Clustrio."""
     if server is None:
         return None
-    words = shlex.split(server) if isinstance(server, str) else list(server)
+    words = children.split_command(server) if isinstance(server, str) else list(server)
     if not words:
         raise LocalServerError("the server's command is empty")
     if shutil.which(words[0]) is None:
-        where = "does not exist" if os.sep in words[0] else "is not on the PATH"
+        where = "does not exist" if os.path.dirname(words[0]) else "is not on the PATH"
         raise LocalServerError(f"the server {words[0]!r} {where}")
     return tuple(words)
 

@@ -5,32 +5,17 @@ mark healthy peers as failed. To avoid this, node timeouts are multiplied by `sl
 are other timeouts when they expire.
 """
 
-import os
-from pathlib import Path
 from typing import Final
+
+from ...node.platforms import children
 
 #: The number of runnable processes per CPU up to which nodes still reply in time.
 _CALM_PER_CORE: Final = 5.0
 #: Caps the scaling factor, so that a wait that can never succeed eventually times out.
 _SLOWNESS_MAX: Final = 10.0
 
-
-def core_count() -> int:
-    """Return the number of CPUs that this process may use."""
-    if hasattr(os, "sched_getaffinity"):
-        return len(os.sched_getaffinity(0))
-    return os.cpu_count() or 1
-
-
-def load() -> float:
-    """Return the one-minute load average, or the number of runnable processes if higher."""
-    average = os.getloadavg()[0]
-    try:
-        running = Path("/proc/loadavg").read_text().split()[3].partition("/")[0]
-    except OSError:
-        # Only Linux reports the current number of runnable processes.
-        return average
-    return max(average, float(running))
+core_count = children.core_count
+load = children.load
 
 
 def slowness() -> float:

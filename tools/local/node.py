@@ -232,7 +232,7 @@ class Node:
     def log(self) -> str:
         """Return the contents of the node's log file."""
         path = self.plan.directory / LOG_FILE
-        return path.read_text(errors="replace") if path.exists() else ""
+        return path.read_text("utf-8", errors="replace") if path.exists() else ""
 
     def disconnect(self) -> None:
         """Close the connection used by `call()`, before the node is stopped or paused."""

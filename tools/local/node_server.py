@@ -22,6 +22,7 @@ from ...node.data.database import Database
 from ...node.dispatch.registry import Command, Flag
 from ...node.errors import CommandError
 from ...node.observe.traffic import all_commands
+from ...node.platforms import users
 from ...node.platforms.clocks import monotonic
 from ...node.replication.shutdown import Shutdown, ShutdownOptions
 from ...node.runtime.clients.connection import Connection
@@ -34,7 +35,6 @@ from ...node.runtime.system.log import RedisLog
 from ...node.scripting.running import Running
 from ..observe.reports import Reporter
 from .errors import LocalServerError
-from .peer_user import can_identify_peers, peer_user_id
 from .scripted import ScriptedReplies
 
 _CLEAR: Final = (
@@ -50,6 +50,7 @@ _HARMLESS_GROUPS: Final = ("connection", "generic", "pubsub", "scripting", "tran
 _HARMLESS: Final = ("command", "dbsize", "flushall", "flushdb", "info", "time")
 #: When the server is being closed or reset, scripts that have run this long are stopped.
 _SCRIPT_MAX_MS: Final = 1000
+_TCP: Final = (socket.AF_INET, socket.AF_INET6)
 _CALLS: Final = attrgetter("statistics.calls")
 _OTHER_USER: Final = (
     "-DENIED This server has no password, so it only accepts connections from the OS user who "
@@ -149,9 +150,9 @@ class NodeServer(Server):
         self._is_spoiled = False
         self._is_down = False
         self.machine.parts[Running].listeners.append(self._maybe_stop_script)
-        self._checks_users = is_private and can_identify_peers()
+        self._checks_users = is_private and users.can_identify_peers()
         # The host program may change its effective user later.
-        self._owner_id = os.geteuid()
+        self._owner = users.own_user() if self._checks_users else ""
         if is_private and not self._checks_users and not config.requirepass:
             self.log.warning(
                 "This system can't identify the user of a connection, so all users of this "
@@ -167,9 +168,9 @@ class NodeServer(Server):
         refusal = super().admit(client)
         is_protected = self.config.protected_mode and self.machine.accounts.is_open
         # Access to a Unix socket is controlled by file permissions.
-        is_tcp = client.family in (socket.AF_INET, socket.AF_INET6)
+        is_tcp = client.family in _TCP
         if refusal is None and is_protected and self._checks_users and is_tcp:
-            return None if peer_user_id(client) == self._owner_id else _OTHER_USER
+            return None if users.is_from(client, self._owner) else _OTHER_USER
         return refusal
 
     def prepare(self, *, is_fresh: bool, reports: str = "") -> None:
@@ -202,7 +203,7 @@ class NodeServer(Server):
         if is_down == self._is_down:
             return
         if is_down:
-            for listener in [each for each in self.listeners if each.family != socket.AF_UNIX]:
+            for listener in [each for each in self.listeners if each.family in _TCP]:
                 self.plane.stop_listening(listener)
                 self.listeners.remove(listener)
                 _hang_up(listener)

@@ -7,18 +7,14 @@ down, but lets the node itself listen on them, because it sets SO_REUSEADDR.
 
 import contextlib
 import errno
-import fcntl
-import os
 import random
 import socket
-import sys
-import tempfile
-from pathlib import Path
 from typing import Final
 from weakref import WeakSet
 
 from attrs import frozen
 
+from ...node.platforms import forking, reservations
 from .errors import LocalServerError, PortInUseError
 
 HOST: Final = "127.0.0.1"
@@ -67,34 +63,16 @@ class ReservedPort:
             raise
 
     def _hold(self, number: int) -> None:
-        holder = self._stack.enter_context(socket.socket())
-        holder.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
-            holder.bind((HOST, number))
+            self._stack.enter_context(reservations.reserved_port(HOST, number))
+        except BlockingIOError:
+            text = f"port {number} is in use by another local cluster"
+            raise PortInUseError(self.port, text) from None
         except OSError as failure:
             if failure.errno == errno.EADDRINUSE:
                 raise PortInUseError(self.port, f"port {number} is already in use") from None
             why = (failure.strerror or str(failure)).lower()
             raise LocalServerError(f"cannot use port {number}: {why}") from None
-        if sys.platform != "linux":
-            # On other systems, a bound socket would also block the node itself.
-            holder.close()
-        try:
-            self._lock(number)
-        except OSError:
-            text = f"port {number} is in use by another local cluster"
-            raise PortInUseError(self.port, text) from None
-
-    def _lock(self, number: int) -> None:
-        if sys.platform == "linux":
-            # Abstract socket names, like ports, are shared by all users of a network namespace.
-            name = self._stack.enter_context(socket.socket(socket.AF_UNIX))
-            name.bind(f"\0clustrio-port-{number}")
-        else:
-            directory = Path(tempfile.gettempdir()) / f"clustrio-ports-{os.getuid()}"
-            directory.mkdir(exist_ok=True)
-            file = self._stack.enter_context((directory / str(number)).open("wb"))
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
 
     def release(self) -> None:
         self._stack.close()
@@ -107,7 +85,7 @@ def _release_copies() -> None:
 
 
 _RESERVED: Final = WeakSet[ReservedPort]()
-os.register_at_fork(after_in_child=_release_copies)
+forking.register_at_fork(after_in_child=_release_copies)
 
 
 def reserve_port() -> ReservedPort:

@@ -1,128 +1,253 @@
-"""Run nodes as processes, which a supervisor starts and signals (see `supervisor.py`).
+"""Run nodes as child processes, which exit when this process does, for any reason.
 
-The supervisor is the only process that this module starts directly. It watches its standard input,
-so the nodes are stopped whenever this process exits, for any reason.
+A Clustrio node runs `node_process.py`, and receives its options and faults through a pipe.
 """
 
 import contextlib
 import json
 import os
-import signal
 import subprocess
 import threading
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from pathlib import Path
+from typing import IO, Final
 
 from attrs import asdict
 
+from ...node.platforms import children
+from ..common.wire import Caller, CallError
+from .directories import LOG_FILE
 from .engine import Launch
-from .errors import LocalServerError, NodeStartError, NotSupportedError
+from .errors import NodeDownError, NodeStartError, NotSupportedError
 from .forks import forge
-from .full_disk import require_limits
 from .scripted import ScriptedReply
 
-_END_TIMEOUT_S = 15.0
-_SUPERVISOR = "clustrio.tools.local.supervisor"
+_PROGRAM: Final = "clustrio.tools.local.node_process"
+
+
+class NodeProcess:
+    """The process of a node. Only a Clustrio node has pipes."""
+
+    def __init__(self, launch: Launch, origin: str, *, keeps_data: bool) -> None:
+        plan = launch.plan
+        self._port = plan.ports.port
+        self._pipes: tuple[IO[bytes], IO[bytes]] | None = None
+        self._unconfirmed = 0
+        self._is_paused = False
+        plan.directory.mkdir(parents=True, exist_ok=True)
+        with (plan.directory / LOG_FILE).open("ab") as log:
+            if plan.command is None:
+                self.process = self._start_node(log, keeps_data=keeps_data)
+            else:
+                self.process = children.start(
+                    _external_command(plan.command, launch),
+                    directory=plan.directory,
+                    stdout=log,
+                    stderr=log,
+                    saves_data=keeps_data,
+                )
+        self._send(
+            {
+                "directory": str(plan.directory),
+                "origin": origin,
+                "options": list(launch.options),
+                "seed": launch.seed,
+                "is_fresh": launch.is_fresh,
+                "has_full_disk": launch.has_full_disk,
+                "reports": launch.reports,
+            }
+        )
+
+    def _start_node(self, log: IO[bytes], *, keeps_data: bool) -> children.Process:
+        stdin, orders = os.pipe()
+        answers, stdout = os.pipe()
+        self._pipes = os.fdopen(orders, "wb"), os.fdopen(answers, "rb")
+        try:
+            return forge.start(_PROGRAM, [], (stdin, stdout, log.fileno()), saves_data=keeps_data)
+        except BaseException:
+            self._close_pipes()
+            raise
+        finally:
+            os.close(stdin)
+            os.close(stdout)
+
+    @property
+    def is_external(self) -> bool:
+        return self._pipes is None
+
+    @property
+    def is_alive(self) -> bool:
+        return self.process.poll() is None
+
+    def _send(self, message: object) -> None:
+        if self._pipes is not None:
+            # If the node has exited, `is_alive` reports that.
+            with contextlib.suppress(OSError):
+                self._pipes[0].write(json.dumps(message).encode() + b"\n")
+                self._pipes[0].flush()
+
+    def order(self, what: str, value: object) -> None:
+        """Inject a fault, and wait until it is in effect. For a paused node, `resume` waits."""
+        self._send([what, value])
+        self._unconfirmed += 1
+        self._wait_for_confirmations()
+
+    def _wait_for_confirmations(self) -> None:
+        while self._unconfirmed and self._pipes is not None and not self._is_paused:
+            self._pipes[1].readline()
+            self._unconfirmed -= 1
+
+    def pause(self) -> None:
+        if not self._is_paused and self.is_alive:
+            children.pause(self.process.pid)
+            self._is_paused = True
+
+    def resume(self) -> None:
+        if self._is_paused and self.is_alive:
+            children.resume(self.process.pid)
+        self._is_paused = False
+        self._wait_for_confirmations()
+
+    def ask_to_exit(self) -> None:
+        """Begin a graceful shutdown."""
+        self._unconfirmed = 0
+        self.resume()
+        if self.is_alive and not children.stop(self.process.pid):
+            self._send_shutdown()
+
+    def _send_shutdown(self) -> None:
+        """Stop a server that has no equivalent of SIGTERM, or kill it if it refuses."""
+        try:
+            with contextlib.closing(Caller(self._port, timeout_s=5.0)) as caller:
+                caller.call("PING")
+                # The server closes the connection without a reply.
+                with contextlib.suppress(OSError):
+                    caller.call("SHUTDOWN")
+        except (OSError, CallError):
+            self.process.kill()
+
+    def kill(self) -> None:
+        """Kill the process unless it has exited, and wait for it."""
+        self.process.kill()
+        self.process.wait()
+        self._close_pipes()
+
+    def _close_pipes(self) -> None:
+        for pipe in self._pipes or ():
+            with contextlib.suppress(OSError):
+                pipe.close()
+
+
+def _external_command(command: Sequence[str], launch: Launch) -> list[str]:
+    # Another installation of Clustrio, such as an earlier version, gets all directives.
+    is_clustrio = Path(command[0]).stem == "clustrio-server"
+    known = [each for each in launch.options if is_clustrio or _is_known_elsewhere(each[0])]
+    words = [*command, *(part for name, value in known for part in (f"--{name}", value))]
+    if launch.has_full_disk:
+        _require_limits()
+        return children.with_limited_writes(words)
+    return words
+
+
+def _is_known_elsewhere(name: str) -> bool:
+    """Return whether Redis or Valkey supports a directive. They don't start otherwise."""
+    from ...node.config.declarations import DIRECTIVES
+    from ...node.config.directive import Trait
+
+    directive = DIRECTIVES.get(name)
+    is_of_valkey = name == "cluster-databases"
+    return is_of_valkey or directive is None or not directive.has(Trait.NOT_IN_REDIS)
+
+
+def _require_limits() -> None:
+    if not children.CAN_LIMIT_WRITES:
+        raise NotSupportedError(
+            "simulating a full disk for an external server requires Linux: use a Clustrio node"
+        )
 
 
 class ProcessEngine:
-    """Runs each node in its own process."""
+    """Runs each node in its own process. With `keeps_data`, nodes can save before they exit."""
 
-    def __init__(self, directory: Path) -> None:
+    def __init__(self, *, keeps_data: bool) -> None:
         self._lock = threading.Lock()
+        self._nodes: dict[int, NodeProcess] = {}
         self._pids: dict[int, int] = {}
         self._origin = os.getcwd()
-        orders, ours = os.pipe()
-        theirs, answers = os.pipe()
-        self._orders, self._answers = os.fdopen(ours, "wb"), os.fdopen(theirs, "rb")
-        try:
-            files = (orders, answers, 2)
-            self._process = forge.start(_SUPERVISOR, [str(directory)], files, is_bound=False)
-        finally:
-            os.close(orders)
-            os.close(answers)
-        if self._answers.readline() != b"ready\n":
-            self._process.wait()
-            raise NodeStartError("the supervisor failed to start; see stderr for details")
-
-    def _order(self, do: str, node: int, **more: object) -> object:
-        order = {"do": do, "node": node, **more}
-        with self._lock:
-            try:
-                self._orders.write(json.dumps(order).encode() + b"\n")
-                self._orders.flush()
-                line = self._answers.readline()
-            except OSError as failure:
-                raise LocalServerError(
-                    f"lost the connection to the supervisor: {failure}"
-                ) from None
-        if not line:
-            raise LocalServerError("lost the connection to the supervisor")
-        answer: Mapping[str, object] = json.loads(line)
-        if "failure" in answer:
-            raise LocalServerError(str(answer["failure"]))
-        return answer["answer"]
+        self._keeps_data = keeps_data
 
     def start(self, launches: Sequence[Launch]) -> None:
         """Start nodes without waiting for them to listen."""
         for launch in launches:
-            plan = launch.plan
-            plan.directory.mkdir(parents=True, exist_ok=True)
-            self._pids[plan.index] = int(
-                str(
-                    self._order(
-                        "start",
-                        plan.index,
-                        directory=str(plan.directory),
-                        origin=self._origin,
-                        options=list(launch.options),
-                        command=None if plan.command is None else list(plan.command),
-                        seed=launch.seed,
-                        is_fresh=launch.is_fresh,
-                        has_full_disk=launch.has_full_disk,
-                        reports=launch.reports,
-                    )
-                )
-            )
+            index = launch.plan.index
+            self.kill(index)
+            with self._lock:
+                try:
+                    node = NodeProcess(launch, self._origin, keeps_data=self._keeps_data)
+                except OSError as failure:
+                    raise NodeStartError(f"cannot start node {index + 1}: {failure}") from None
+                self._nodes[index], self._pids[index] = node, node.process.pid
+
+    def _node(self, index: int) -> NodeProcess:
+        if index not in self._nodes:
+            raise NodeDownError(f"node {index + 1} is not running")
+        return self._nodes[index]
 
     def is_alive(self, index: int) -> bool:
-        return bool(self._order("alive", index))
+        with self._lock:
+            return index in self._nodes and self._nodes[index].is_alive
 
     def pid(self, index: int) -> int:
         return self._pids[index]
 
     def kill(self, index: int) -> None:
-        self._order("signal", index, signal=int(signal.SIGKILL), wait=True)
+        with self._lock:
+            if index in self._nodes:
+                self._nodes.pop(index).kill()
 
     def stop(self, index: int) -> None:
-        self._order("signal", index, signal=int(signal.SIGTERM), wait=True)
+        with self._lock:
+            node = self._node(index)
+            node.ask_to_exit()
+            node.process.wait()
+        self.kill(index)
 
     def pause(self, index: int) -> None:
-        self._order("signal", index, signal=int(signal.SIGSTOP))
+        with self._lock:
+            self._node(index).pause()
 
     def resume(self, index: int) -> None:
-        self._order("signal", index, signal=int(signal.SIGCONT))
+        with self._lock:
+            self._node(index).resume()
 
     def set_disk_full(self, index: int, *, is_full: bool) -> None:
-        """Set the node's file size limit via the supervisor, which checks that it is alive."""
-        require_limits()
-        self._order("disk", index, is_full=is_full)
+        """Set the node's file size limit if possible, or else make its own writes fail."""
+        with self._lock:
+            node = self._node(index)
+            if not (node.is_external or children.CAN_LIMIT_WRITES):
+                node.order("disk", is_full)
+            elif node.is_alive:
+                _require_limits()
+                children.limit_writes(node.process.pid, is_limited=is_full)
 
     def script(self, index: int, rule: ScriptedReply | None) -> None:
         """Add or clear scripted replies. External servers don't support this."""
-        try:
-            self._order("script", index, rule=None if rule is None else asdict(rule))
-        except LocalServerError as failure:
-            raise NotSupportedError(str(failure)) from None
+        with self._lock:
+            node = self._node(index)
+            if not node.is_external:
+                node.order("script", None if rule is None else asdict(rule))
+            elif rule is not None:
+                raise NotSupportedError("only Clustrio nodes support scripted replies")
 
     def close(self) -> None:
-        """Stop the supervisor, and all nodes with it."""
-        for pipe in (self._orders, self._answers):
-            with contextlib.suppress(OSError):
-                pipe.close()
-        try:
-            self._process.wait(_END_TIMEOUT_S)
-        except subprocess.TimeoutExpired:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(self._process.pid, signal.SIGKILL)
-            self._process.wait()
+        """Stop all nodes."""
+        with self._lock, contextlib.ExitStack() as stack:
+            nodes, self._nodes = [*self._nodes.values()], {}
+            for node in nodes:
+                stack.callback(node.kill)
+            if self._keeps_data:
+                for node in nodes:
+                    node.ask_to_exit()
+                with contextlib.suppress(subprocess.TimeoutExpired):
+                    for node in nodes:
+                        node.process.wait(children.SAVE_TIMEOUT_S)

@@ -14,7 +14,6 @@
 """
 
 import contextlib
-import os
 import random
 import re
 import socket
@@ -343,7 +342,9 @@ class Relay:
         for index, stream in ((link.client, link.front), (link.server, link.back)):
             if index in self._silenced and stream is not None and stream.socket.fileno() >= 0:
                 # The connection stays open as long as a duplicate of its descriptor does.
-                self._silenced[index].append(socket.socket(fileno=os.dup(stream.socket.fileno())))
+                self._silenced[index].append(
+                    socket.socket(fileno=socket.dup(stream.socket.fileno()))
+                )
         link.scope.cancel()
 
     async def _forward(self, front: trio.SocketStream, target: int, link: _Link) -> None:

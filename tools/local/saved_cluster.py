@@ -4,7 +4,6 @@ Each node keeps its own nodes.conf. In addition, `cluster.json` records the init
 primaries and replicas, which can't be derived from the roles after a failover.
 """
 
-import fcntl
 import json
 import os
 import re
@@ -15,6 +14,7 @@ from typing import Final
 from attrs import asdict, evolve, frozen
 
 from ...gossip.nodes_conf import NodesConfError, decode_nodes_conf
+from ...node.platforms import files
 from .directories import node_directories
 from .errors import LocalServerError
 from .shape import HOST, NODES_FILE, NodePlan, Ports, check_shape
@@ -124,19 +124,20 @@ def is_self_managed(directory: Path) -> bool:
 
 
 def _has_note(directory: Path, name: bytes) -> bool:
-    files = (each / NODES_FILE for each in node_directories(directory))
-    return any(file.exists() and name in file.read_bytes() for file in files)
+    paths = (each / NODES_FILE for each in node_directories(directory))
+    return any(path.exists() and name in path.read_bytes() for path in paths)
 
 
 def refuse_running(directory: Path) -> None:
     """Raise LocalServerError if a running node holds the lock on its nodes.conf."""
+    name = NODES_FILE if files.CAN_REPLACE_OPEN_FILES else f"{NODES_FILE}.lock"
     for each in node_directories(directory):
         try:
-            descriptor = os.open(each / NODES_FILE, os.O_RDONLY)
+            descriptor = files.open_descriptor(each / name, os.O_RDONLY)
         except FileNotFoundError:
             continue
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            files.try_lock(descriptor)
         except BlockingIOError:
             raise LocalServerError(
                 f"a cluster is running in {directory}: stop it first (clustrio down, or Ctrl-C "

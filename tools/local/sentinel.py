@@ -5,20 +5,17 @@ process that started them does.
 """
 
 import contextlib
-import os
-import shutil
-import signal
-import subprocess
 import sys
-import tempfile
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, Self
 
+from ...node.platforms import children
 from ..common.wire import Argument, Caller, Reply
+from .directories import ClusterDirectory
 from .errors import LocalServerError, NodeDownError, NodeStartError
 from .ports import HeldPorts
-from .server_process import CLUSTRIO, guarded
+from .server_process import CLUSTRIO
 from .shape import HOST
 from .views import wait_until
 
@@ -27,6 +24,11 @@ if TYPE_CHECKING:
 
 SENTINEL: Final = (sys.executable, "-m", "clustrio.tools", "sentinel")
 _LOG_END: Final = 2_000
+
+
+def _quoted(path: Path) -> str:
+    """Format a path for a configuration file. On Windows, it often contains spaces."""
+    return f'"{path.as_posix()}"'
 
 
 class SentinelNode:
@@ -38,7 +40,7 @@ class SentinelNode:
         self.directory = directory
         self.is_paused = False
         self._words = list(words)
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: children.Process | None = None
 
     def __repr__(self) -> str:
         return f"<{self.name} at {HOST}:{self.port}>"
@@ -50,19 +52,17 @@ class SentinelNode:
     def start(self) -> None:
         """Start the server with its existing files."""
         with (self.directory / "log").open("ab") as log:
-            self._process = subprocess.Popen(
-                guarded(self._words),
-                cwd=self.directory,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
+            self._process = children.start(
+                self._words, directory=self.directory, stdout=log, stderr=log
             )
 
-    def signal(self, number: int) -> None:
+    def set_paused(self, is_paused: bool) -> None:
+        """Freeze or resume the server."""
         if self._process is None or not self.is_running:
             raise NodeDownError(f"{self.name} is not running")
-        os.kill(self._process.pid, number)
+        if is_paused != self.is_paused:
+            (children.pause if is_paused else children.resume)(self._process.pid)
+            self.is_paused = is_paused
 
     def kill(self) -> None:
         """Kill the server and wait for it to exit."""
@@ -78,7 +78,7 @@ class SentinelNode:
 
     def log(self) -> str:
         """Return the server's log output."""
-        return (self.directory / "log").read_text(errors="replace")
+        return (self.directory / "log").read_text("utf-8", errors="replace")
 
 
 class LocalSentinel:
@@ -135,8 +135,9 @@ class LocalSentinel:
         """Start all servers, and wait until the sentinels have discovered them."""
         count, sentinel_count = self._counts
         try:
-            directory = Path(tempfile.mkdtemp(prefix="clustrio-sentinel-"))
-            self._stack.callback(shutil.rmtree, directory, ignore_errors=True)
+            files = ClusterDirectory(None, prefix="clustrio-sentinel-")
+            self._stack.callback(files.close)
+            directory = files.path
             held = HeldPorts(count + sentinel_count, None, relayed=False)
             self._stack.callback(held.close)
             ports = [each.port for each in held.nodes]
@@ -152,13 +153,18 @@ class LocalSentinel:
 
     def _add_server(self, directory: Path, port: int, primary_port: int) -> None:
         directory.mkdir()
-        options = {"port": port, "bind": HOST, "dir": directory, "repl-diskless-sync-delay": 0}
+        options = {
+            "port": port,
+            "bind": HOST,
+            "dir": _quoted(directory),
+            "repl-diskless-sync-delay": 0,
+        }
         lines = [f"{name} {value}" for name, value in (options | self._options).items()]
         lines.append('save ""')
         if port != primary_port:
             lines.append(f"replicaof {HOST} {primary_port}")
         # Use a configuration file, so that changes made by the sentinels survive a restart.
-        (directory / "redis.conf").write_text("\n".join(lines) + "\n")
+        (directory / "redis.conf").write_text("\n".join(lines) + "\n", "utf-8", newline="\n")
         words = [*self._server, str(directory / "redis.conf")]
         self._launch(SentinelNode(f"node {len(self.nodes)}", port, directory, words), self.nodes)
 
@@ -166,10 +172,12 @@ class LocalSentinel:
         directory.mkdir()
         down_after, failover_timeout = self._times
         (directory / "sentinel.conf").write_text(
-            f"port {port}\nbind {HOST}\ndir {directory}\n"
+            f"port {port}\nbind {HOST}\ndir {_quoted(directory)}\n"
             f"sentinel monitor {self.name} {HOST} {primary_port} {self._quorum}\n"
             f"sentinel down-after-milliseconds {self.name} {down_after}\n"
-            f"sentinel failover-timeout {self.name} {failover_timeout}\n"
+            f"sentinel failover-timeout {self.name} {failover_timeout}\n",
+            "utf-8",
+            newline="\n",
         )
         kind = self._kinds[len(self.sentinels) % len(self._kinds)]
         words = [*kind, str(directory / "sentinel.conf"), "--sentinel"]
@@ -239,14 +247,12 @@ class LocalSentinel:
     def pause(self, node: SentinelNode | None = None) -> SentinelNode:
         """Freeze a server or sentinel (SIGSTOP) and return it. Defaults to the primary."""
         node = node or self.primary
-        node.signal(signal.SIGSTOP)
-        node.is_paused = True
+        node.set_paused(True)
         return node
 
     def resume(self, node: SentinelNode) -> None:
         """Resume a paused server or sentinel (SIGCONT)."""
-        node.signal(signal.SIGCONT)
-        node.is_paused = False
+        node.set_paused(False)
 
     def restart(self, node: SentinelNode) -> None:
         """Restart a server or sentinel, killing it first if it is running."""

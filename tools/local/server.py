@@ -9,7 +9,6 @@ request. The first call to `slow` starts a relay and diverts the open connection
 
 import atexit
 import contextlib
-import fcntl
 import gc
 import os
 import re
@@ -23,6 +22,7 @@ from typing import TYPE_CHECKING, Final, Self
 from urllib.parse import quote
 from weakref import WeakSet
 
+from ...node.platforms import reservations
 from ..common.skipped_time import skip
 from .directories import LOG_FILE, MARK, ClusterDirectory, node_directories
 from .errors import LocalServerError, NodeDownError, NodeStartError
@@ -63,8 +63,7 @@ class Server:
     The methods that inject faults take effect immediately. To undo a fault automatically, use it in
     a `with` statement, as in `with server.down():` or `with server.slow(200):`.
 
-    On Linux, a server without a password rejects connections from other OS users. On other systems,
-    pass `options={"requirepass": ...}` if the machine is shared.
+    A server without a password rejects connections from other OS users.
     """
 
     #: The host that clients connect to.
@@ -145,7 +144,7 @@ class Server:
             reserved = ReservedPort(wanted, has_bus=False) if wanted else reserve_port()
             self._stack.callback(reserved.release)
             self._port = reserved.port
-            self._files = ClusterDirectory(self._directory, watched=True)
+            self._files = ClusterDirectory(self._directory)
             self._stack.callback(self._files.close)
             self._stack.enter_context(_locked(self._files.path))
             if not any(name.startswith("append") for name in self._options):
@@ -317,7 +316,7 @@ class Server:
     def log(self) -> str:
         """Return the contents of the server's log file."""
         path = self.directory / self._options.get("logfile", LOG_FILE)
-        return path.read_text(errors="replace") if path.is_file() else ""
+        return path.read_text("utf-8", errors="replace") if path.is_file() else ""
 
     # --- faults -----------------------------------------------------------------------------------
 
@@ -559,21 +558,14 @@ def _locked(directory: Path) -> Iterator[None]:
         raise LocalServerError(
             f"{directory} contains a cluster: choose another directory for the server"
         )
-    descriptor, owner = os.open(directory, os.O_RDONLY), os.getpid()
-    try:
+    with contextlib.ExitStack() as stack:
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            stack.enter_context(reservations.locked_directory(directory))
         except BlockingIOError:
             raise LocalServerError(
                 f"another server uses {directory}: close it first, or choose another directory"
             ) from None
         yield
-    finally:
-        if os.getpid() == owner:
-            # Unlock explicitly: closing doesn't release the lock if a forked child has the
-            # descriptor.
-            fcntl.flock(descriptor, fcntl.LOCK_UN)
-        os.close(descriptor)
 
 
 def _adopt_snapshot(directory: Path, name: str) -> None:
@@ -584,7 +576,7 @@ def _adopt_snapshot(directory: Path, name: str) -> None:
     ):
         draft.mkdir(exist_ok=True)
         base = Path(shutil.copyfile(directory / name, draft / "appendonly.aof.1.base.rdb"))
-        (draft / "appendonly.aof.manifest").write_text(f"file {base.name} seq 1 type b\n")
+        (draft / "appendonly.aof.manifest").write_bytes(f"file {base.name} seq 1 type b\n".encode())
         draft.rename(aof)
 
 

@@ -6,18 +6,16 @@ considered ready once it responds to PING, or asks for a password.
 
 import atexit
 import contextlib
-import os
-import shutil
-import signal
 import socket
 import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import IO, Final, Protocol, Self
+from typing import IO, Final, Self
 
+from ...node.platforms import children
+from .directories import ClusterDirectory
 from .errors import LocalServerError
 from .ports import ReservedPort, reserve_port
 from .shape import HOST
@@ -27,41 +25,7 @@ PING: Final = b"*1\r\n$4\r\nPING\r\n"
 CLUSTRIO: Final = (sys.executable, "-m", "clustrio.node")
 REDIS: Final = ("redis-server",)
 
-#: A wrapper that asks the kernel to kill the server when its parent exits.
-_LAUNCHER: Final = """
-import ctypes, os, signal, sys
-parent = int(sys.argv[1])
-if sys.platform == "linux":
-    ctypes.CDLL(None).prctl(1, signal.SIGKILL)
-    if os.getppid() != parent:
-        sys.exit(1)
-os.execvp(sys.argv[2], sys.argv[2:])
-"""
-
-
-def guarded(words: Sequence[str]) -> list[str]:
-    """Wrap a command so that it is killed when the current process exits."""
-    return [sys.executable, "-I", "-S", "-c", _LAUNCHER, str(os.getpid()), *words]
-
-
-class RunningProcess(Protocol):
-    """The subset of the `subprocess.Popen` interface that is needed to manage a server."""
-
-    pid: int
-
-    @property
-    def returncode(self) -> int | None: ...
-
-    def poll(self) -> int | None: ...
-
-    def wait(self, timeout: float | None = None) -> int:
-        """Wait for the process to exit, or raise subprocess.TimeoutExpired."""
-
-    def terminate(self) -> None: ...
-
-    def kill(self) -> None: ...
-
-
+RunningProcess = children.Process
 #: Starts a particular kind of server, given its arguments, working directory and log file.
 Shortcut = Callable[[Sequence[str], Path, IO[bytes]], RunningProcess]
 
@@ -73,20 +37,6 @@ class StartError(LocalServerError):
     """A server failed to start or respond in time. The message includes the end of its log."""
 
 
-def rss_bytes(pid: int) -> int:
-    """Return the resident set size of a process."""
-    for line in Path(f"/proc/{pid}/status").read_text().splitlines():
-        if line.startswith("VmRSS:"):
-            return int(line.split()[1]) * 1024
-    raise StartError(f"no VmRSS in /proc/{pid}/status")
-
-
-def cpu_seconds_of(pid: int) -> float:
-    """Return the user and system CPU time of all threads of a process. Linux only."""
-    # This is the clock ID that clock_getcpuclockid(3) returns. /proc only has 10 ms resolution.
-    return time.clock_gettime(~pid << 3 | 2)
-
-
 class ServerProcess:
     """A running server. When used as a context manager, it is stopped on exit."""
 
@@ -96,7 +46,7 @@ class ServerProcess:
         arguments: Sequence[str] = (),
         *,
         name: str | None = None,
-        guarded: bool = True,
+        uses_shortcuts: bool = True,
         deadline_s: float = 40.0,
     ) -> None:
         self.command = tuple(command)
@@ -104,9 +54,9 @@ class ServerProcess:
         self.name = name or " ".join(Path(part).name for part in command)
         self.deadline_s = deadline_s
         self.start_to_ping_s = 0.0
-        #: The wrapper adds a few milliseconds, so it is omitted when startup time is measured.
-        self._guarded = guarded
-        self._directory = Path(tempfile.mkdtemp(prefix="clustrio-server-"))
+        self._uses_shortcuts = uses_shortcuts
+        self._files = ClusterDirectory(None, prefix="clustrio-server-")
+        self._directory = self._files.path
         self._reserved: ReservedPort | None = None
         self._process: RunningProcess | None = None
         _alive.add(self)
@@ -125,7 +75,7 @@ class ServerProcess:
 
     @property
     def pid(self) -> int:
-        """The process ID of the server, not of its wrapper."""
+        """The process ID of the server."""
         assert self._process is not None, "the server has stopped"
         return self._process.pid
 
@@ -140,18 +90,18 @@ class ServerProcess:
     def log(self) -> str:
         """Return the server's log output."""
         path = self._directory / "log"
-        return path.read_text(errors="replace") if path.exists() else ""
+        return path.read_text("utf-8", errors="replace") if path.exists() else ""
 
     def rss_bytes(self) -> int:
-        return rss_bytes(self.pid)
+        return children.resident_bytes(self.pid)
 
     def cpu_seconds(self) -> float:
         """Return the user and system CPU time of all the server's threads."""
-        return cpu_seconds_of(self.pid)
+        return children.cpu_seconds(self.pid)
 
     def main_thread_seconds(self) -> float:
         """Return the CPU time of the server's main thread."""
-        return int(Path(f"/proc/{self.pid}/schedstat").read_text().split()[0]) / 1e9
+        return children.main_thread_seconds(self.pid)
 
     def connect(self, timeout_s: float = 10.0) -> socket.socket:
         """Open a socket to the client port."""
@@ -168,7 +118,7 @@ class ServerProcess:
         if self._reserved is not None:
             self._reserved.release()
             self._reserved = None
-        shutil.rmtree(self._directory, ignore_errors=True)
+        self._files.close()
 
     def restart(self) -> None:
         """Restart the server after a crash or a hang, possibly on a different port."""
@@ -200,18 +150,9 @@ class ServerProcess:
     def _launch(self, log: IO[bytes]) -> RunningProcess:
         words = [*self.command, *self._arguments()]
         for beginning, shortcut in shortcuts.items():
-            if self._guarded and self.command[: len(beginning)] == beginning:
+            if self._uses_shortcuts and self.command[: len(beginning)] == beginning:
                 return shortcut(words[len(beginning) :], self._directory, log)
-        if self._guarded:
-            words = guarded(words)
-        return subprocess.Popen(
-            words,
-            stdin=subprocess.DEVNULL,
-            stdout=log,
-            stderr=log,
-            cwd=self._directory,
-            start_new_session=True,
-        )
+        return children.start(words, directory=self._directory, stdout=log, stderr=log)
 
     def _start(self) -> None:
         started_s = time.perf_counter()
@@ -234,13 +175,11 @@ class ServerProcess:
 
 
 def _end(process: RunningProcess) -> None:
-    """Terminate the process group, then kill it if necessary."""
-    with contextlib.suppress(ProcessLookupError):
-        process.terminate()
+    """Ask a process to exit, then kill it if necessary."""
+    process.terminate()
     with contextlib.suppress(subprocess.TimeoutExpired):
         process.wait(timeout=3.0)
-    with contextlib.suppress(ProcessLookupError, PermissionError):
-        os.killpg(process.pid, signal.SIGKILL)
+    process.kill()
     process.wait(timeout=10.0)
 
 

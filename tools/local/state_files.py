@@ -2,17 +2,14 @@
 
 A cluster counts as running only while its file is locked, so a stale file left by a crash is
 detected and removed by the next command. The lock is held by `clustrio up`, which stops its cluster
-on SIGTERM.
+when it is asked to exit (`children.stop`).
 """
 
 import contextlib
-import fcntl
 import json
 import os
 import re
-import shlex
 import shutil
-import signal
 import tempfile
 import time
 from collections.abc import Iterator
@@ -22,6 +19,7 @@ from typing import Final
 
 from attrs import asdict, frozen
 
+from ...node.platforms import children, files
 from .directories import MARK, node_directories
 
 DEFAULT_NAME: Final = "default"
@@ -59,14 +57,14 @@ def state_directory() -> Path:
         existing = next(each for each in (directory, *directory.parents) if each.exists())
         if os.access(existing, os.W_OK):
             return directory
-    return Path(tempfile.gettempdir()) / f"clustrio-{os.getuid()}"
+    return Path(tempfile.gettempdir()) / f"clustrio{files.user_suffix()}"
 
 
 def make_state_directory() -> None:
     """Create the state directory, or raise StateError if it belongs to another user."""
     directory = state_directory()
     directory.mkdir(mode=0o700, parents=True, exist_ok=True)
-    if directory.stat().st_uid != os.getuid():
+    if not files.is_own(directory):
         raise StateError(f"{directory} belongs to another user: set XDG_STATE_HOME")
 
 
@@ -80,11 +78,11 @@ def state_path(name: str) -> Path:
 def is_alive(path: Path) -> bool:
     """Return whether a state file's owner is running. If it isn't, remove the file."""
     try:
-        descriptor = os.open(path, os.O_RDWR)
+        descriptor = files.open_descriptor(path, os.O_RDWR)
     except FileNotFoundError:
         return False
     try:
-        fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        files.try_lock(descriptor)
     except BlockingIOError:
         return True
     else:
@@ -101,7 +99,7 @@ def _clean_up_after(path: Path) -> None:
         if (directory / MARK).exists():
             shutil.rmtree(directory, ignore_errors=True)
     with contextlib.suppress(FileNotFoundError):
-        path.unlink()
+        files.unlink(path)
 
 
 @contextlib.contextmanager
@@ -117,9 +115,9 @@ def claimed(name: str | None) -> Iterator[Path]:
         if is_alive(path):
             continue
         make_state_directory()
-        descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
+        descriptor = files.open_descriptor(path, os.O_RDWR | os.O_CREAT, 0o600)
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            files.try_lock(descriptor)
             if not path.exists() or not os.path.samestat(os.fstat(descriptor), path.stat()):
                 # Another process considered the file stale, and has just removed it.
                 raise BlockingIOError
@@ -129,7 +127,8 @@ def claimed(name: str | None) -> Iterator[Path]:
         try:
             yield path
         finally:
-            path.unlink(missing_ok=True)
+            with contextlib.suppress(FileNotFoundError):
+                files.unlink(path)
             os.close(descriptor)
         return
     raise StateError(f"a cluster named {name!r} is already running; stop it with 'clustrio down'")
@@ -137,14 +136,16 @@ def claimed(name: str | None) -> Iterator[Path]:
 
 def write_state(path: Path, state: RunningCluster) -> None:
     """Write a state file, which the caller must already have created and locked."""
-    with open(path, "r+", encoding="utf-8") as file:
+    with open(files.open_descriptor(path, os.O_RDWR), "r+", encoding="utf-8") as file:
         file.truncate()
         json.dump(asdict(state), file)
 
 
 def read_state(path: Path) -> RunningCluster:
     try:
-        return RunningCluster(**json.loads(path.read_text(encoding="utf-8")))
+        # On Windows, a plain `open` would prevent the owner from removing the file.
+        with files.open_for_reading(path) as file:
+            return RunningCluster(**json.load(file))
     except (OSError, ValueError, TypeError) as failure:
         raise StateError(f"cannot read {path}: {failure}") from None
 
@@ -174,7 +175,8 @@ def end_cluster(name: str) -> RunningCluster:
         others = f"; running: {', '.join(running)}" if running else ""
         raise StateError(f"no cluster named {name!r} is running{others}")
     state = read_state(path)
-    os.kill(state.supervisor_pid, signal.SIGTERM)
+    if not children.stop(state.supervisor_pid):
+        children.kill(state.supervisor_pid)
     deadline_s = time.monotonic() + _END_TIMEOUT_S
     while is_alive(path):
         if time.monotonic() > deadline_s:
@@ -188,4 +190,5 @@ def where_data_is(directory: str | Path) -> str:
     if not Path(directory).exists():
         return ""
     command = f"clustrio up{'' if node_directories(Path(directory)) else ' --single'}"
-    return f"its data is in {directory}; to resume: {command} --dir {shlex.quote(str(directory))}"
+    quoted = children.quote_argument(str(directory))
+    return f"its data is in {directory}; to resume: {command} --dir {quoted}"

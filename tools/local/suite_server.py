@@ -1,10 +1,10 @@
 """The server behind `clustrio run` and `pytest --clustrio`, for test suites that expect Redis."""
 
 import contextlib
-import socket
 from collections.abc import Iterator, Mapping
 from typing import Final
 
+from ...node.platforms import connecting
 from .errors import PortInUseError
 from .ports import HOST
 
@@ -70,7 +70,7 @@ def _is_listening(host: str, port: int) -> bool:
     if not 0 < port < 1 << 16:
         return False
     try:
-        socket.create_connection((host, port), _CONNECT_TIMEOUT_S).close()
+        connecting.connect(host, port, _CONNECT_TIMEOUT_S).close()
     except OSError:
         return False
     return True

@@ -3,15 +3,16 @@
 Each report is one line of JSON. It includes the sender's node ID and a timestamp from the machine's
 monotonic clock, which all processes share. A node never blocks on its listener: reports that don't
 fit in the buffer are dropped.
+
+Reports travel over a loopback TCP connection, whose first line is a secret that other users of the
+machine don't know.
 """
 
 import enum
 import json
+import secrets
 import socket
-import tempfile
 from collections.abc import Mapping
-from pathlib import Path
-from time import monotonic_ns
 from typing import Final
 
 from attrs import fields, frozen
@@ -19,6 +20,7 @@ from attrs import fields, frozen
 from ...gossip import events
 from ...gossip.events import Event
 from ...gossip.messages import slots_text
+from ...node.platforms import clocks
 
 #: The events that are visible to users. Most other events occur on every heartbeat.
 REPORTED: Final = (
@@ -37,6 +39,7 @@ REPORTED: Final = (
 )
 #: The maximum amount of data that a node buffers for a slow listener.
 _UNSENT_BYTES_MAX: Final = 1 << 20
+_HOST: Final = "127.0.0.1"
 
 Plain = str | int | None
 
@@ -79,45 +82,67 @@ def decode_report(line: bytes) -> Decision:
         raise ValueError(f"no report: {failure}") from None
 
 
+class ReportReader:
+    """Parses the data of one connection."""
+
+    def __init__(self, secret: str) -> None:
+        self._expected = secret.encode() + b"\n"
+        self._rest = b""
+
+    def feed(self, data: bytes) -> list[Decision]:
+        """Return the reports that `data` completes. Raise ValueError if the sender isn't a node."""
+        self._rest += data
+        if size := len(self._expected):
+            if len(self._rest) < size:
+                return []
+            if not secrets.compare_digest(self._rest[:size], self._expected):
+                raise ValueError("the sender doesn't know the secret")
+            self._rest, self._expected = self._rest[size:], b""
+        *lines, self._rest = self._rest.split(b"\n")
+        return [decode_report(line) for line in lines]
+
+
 class ReportSocket:
     """A context manager for the listening socket that nodes send their reports to."""
 
     def __init__(self) -> None:
-        # Use a temporary directory, which keeps the Unix socket path short and is only accessible
-        # to this user.
-        self._directory = tempfile.TemporaryDirectory(prefix="clustrio-")
-        self.path = str(Path(self._directory.name, "reports"))
-        self.socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self.socket.bind(self.path)
-        self.socket.listen(1000)
+        self.socket = socket.create_server((_HOST, 0), backlog=1000)
+        self._secret = secrets.token_hex(16)
+        #: What a `Reporter` needs to connect: the port and the secret.
+        self.address = f"{self.socket.getsockname()[1]} {self._secret}"
+
+    def reader(self) -> ReportReader:
+        """Return the parser for a connection that was just accepted."""
+        return ReportReader(self._secret)
 
     def __enter__(self) -> "ReportSocket":
         return self
 
     def __exit__(self, *exc_info: object) -> None:
         self.socket.close()
-        self._directory.cleanup()
 
 
 class Reporter:
     """Sends a node's events to the report socket."""
 
-    def __init__(self, path: str, node_id: str) -> None:
+    def __init__(self, address: str, node_id: str) -> None:
         self._node_id = node_id
         self._unsent = b""
-        self._socket = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
-        self._socket.connect(path)
+        port, secret = address.split()
+        self._socket = socket.create_connection((_HOST, int(port)))
+        self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        self._socket.sendall(secret.encode() + b"\n")
         self._socket.setblocking(False)
 
     def tell(self, event: Event) -> None:
         """Report an event if its type is in REPORTED."""
         if isinstance(event, REPORTED):
-            self._send(report_of(event, self._node_id, monotonic_ns() / 1e6))
+            self._send(report_of(event, self._node_id, clocks.monotonic_ns() / 1e6))
 
     def tell_step(self, verb: str, reason: str) -> None:
         """Report a step of the planner."""
         step = {"verb": verb, "reason": reason}
-        self._send(Decision(monotonic_ns() / 1e6, self._node_id, "StepTaken", step))
+        self._send(Decision(clocks.monotonic_ns() / 1e6, self._node_id, "StepTaken", step))
 
     def _send(self, report: Decision) -> None:
         if len(self._unsent) > _UNSENT_BYTES_MAX:

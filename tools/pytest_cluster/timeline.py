@@ -3,6 +3,7 @@
 A background thread collects the nodes' gossip events. They are only formatted if a test fails.
 """
 
+import contextlib
 import selectors
 import socket
 import threading
@@ -17,7 +18,7 @@ from ...node.platforms.clocks import monotonic
 from ...slots.slotset import SlotSet
 from ..local.shape import slot_ranges
 from ..observe.event_log import EventLog, NewNode
-from ..observe.reports import Decision, decode_report
+from ..observe.reports import Decision, ReportSocket
 from ..observe.sentences import sentence
 from .settings import BEGAN_S
 
@@ -38,13 +39,15 @@ class Timeline:
         self._reports: list[Decision] = []
         self._selector = selectors.DefaultSelector()
         self._stop_reader, self._stop_writer = socket.socketpair()
-        self._thread = threading.Thread(target=self._listen, name="clustrio-timeline", daemon=True)
 
     def __enter__(self) -> Self:
         reports = self.cluster.reports
         assert reports is not None, "the cluster was created without gossip reports"
         self._selector.register(reports.socket, selectors.EVENT_READ)
         self._selector.register(self._stop_reader, selectors.EVENT_READ)
+        self._thread = threading.Thread(
+            target=self._listen, args=[reports], name="clustrio-timeline", daemon=True
+        )
         self._thread.start()
         return self
 
@@ -58,8 +61,7 @@ class Timeline:
         self._stop_reader.close()
         self._stop_writer.close()
 
-    def _listen(self) -> None:
-        rests: dict[socket.socket, bytes] = {}
+    def _listen(self, reports: ReportSocket) -> None:
         while True:
             for key, _ in self._selector.select():
                 source = key.fileobj
@@ -68,15 +70,15 @@ class Timeline:
                     return
                 if key.data is None:
                     node, _ = source.accept()
-                    self._selector.register(node, selectors.EVENT_READ, "node")
+                    self._selector.register(node, selectors.EVENT_READ, reports.reader())
                     continue
-                data = source.recv(1 << 16)
-                if not data:
-                    self._selector.unregister(source)
-                    source.close()
-                    continue
-                *lines, rests[source] = (rests.get(source, b"") + data).split(b"\n")
-                self._reports += map(decode_report, lines)
+                # A killed node may reset its connection, and a stranger doesn't know the secret.
+                with contextlib.suppress(OSError, ValueError):
+                    if data := source.recv(1 << 16):
+                        self._reports += key.data.feed(data)
+                        continue
+                self._selector.unregister(source)
+                source.close()
 
     # --- formatting -------------------------------------------------------------------------------
 

@@ -18,11 +18,11 @@ from typing import Final
 
 from attrs import frozen
 
+from ....node.platforms import children
 from ...common.wire import CallError, connect, encode
 from ...local.cluster import LocalCluster
 from ...local.internal_options import NO_RELAY
 from ...local.node import Node
-from ...local.server_process import cpu_seconds_of
 from ...local.shape import HOST
 from .measure import Figures, alternate, require_program, run_load
 from .report import Comparison, as_json, compare, lines_of, table
@@ -45,7 +45,7 @@ class Primary:
         return self.node.port
 
     def cpu_seconds(self) -> float:
-        return cpu_seconds_of(self.node.pid)
+        return children.cpu_seconds(self.node.pid)
 
 
 @contextmanager

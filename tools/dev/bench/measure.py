@@ -122,7 +122,7 @@ def run_load(server: Loaded, workload: Workload, scale: float) -> Figures:
 
 def measure_start(command: Sequence[str]) -> Figures:
     """Measure the time from process start to the first reply to PING."""
-    with ServerProcess(command, guarded=False) as server:
+    with ServerProcess(command, uses_shortcuts=False) as server:
         return {"start_ms": server.start_to_ping_s * 1000}
 
 

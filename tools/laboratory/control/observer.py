@@ -5,7 +5,6 @@ a page is open, it also runs the `Prober`. Reports are ordered by timestamp rath
 """
 
 import contextlib
-import time
 import traceback
 from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
@@ -14,6 +13,7 @@ from typing import Final
 import trio
 
 from ....node.client.channel import Command, Reply
+from ....node.platforms import clocks
 from ....slots.address import Address
 from ...local.cluster import LocalCluster
 from ...local.shape import HOST
@@ -21,7 +21,7 @@ from ...observe.derived_reports import reports_of
 from ...observe.event_log import Event, EventLog
 from ...observe.plans import NodePlan, plan_of
 from ...observe.poller import Poller
-from ...observe.reports import Decision, decode_report
+from ...observe.reports import Decision, ReportSocket
 from .losses import lost_writes
 from .prober import (
     COUNTERS_COMMANDS,
@@ -79,7 +79,7 @@ class ClusterObserver:
 
     def now_ms(self) -> float:
         """Return the number of milliseconds since the event log started."""
-        return (time.monotonic() - self._began_s) * 1000
+        return (clocks.monotonic() - self._began_s) * 1000
 
     def tell(self, tell: Callable[[EventLog, float], list[Event]]) -> int:
         """Publish the events returned by `tell` and return the last sequence number."""
@@ -121,7 +121,7 @@ class ClusterObserver:
         # Use a duplicate, because the cluster closes the original socket.
         listener = trio.SocketListener(trio.socket.from_stdlib_socket(reports.socket.dup()))
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(trio.serve_listeners, self._hear_node, [listener])
+            nursery.start_soon(trio.serve_listeners, partial(self._hear_node, reports), [listener])
             while True:
                 await self._arrived.wait()
                 self._arrived = trio.Event()
@@ -129,17 +129,18 @@ class ClusterObserver:
                     await trio.sleep(_SETTLE_S)
                     self._add_settled()
 
-    async def _hear_node(self, node: trio.SocketStream) -> None:
-        rest = b""
-        async for data in node:
-            *lines, rest = (rest + data).split(b"\n")
-            self._waiting += map(decode_report, lines)
-            self._arrived.set()
+    async def _hear_node(self, reports: ReportSocket, node: trio.SocketStream) -> None:
+        reader = reports.reader()
+        # A killed node may reset its connection, and a stranger doesn't know the secret.
+        with contextlib.suppress(trio.BrokenResourceError, ValueError):
+            async for data in node:
+                self._waiting += reader.feed(data)
+                self._arrived.set()
 
     def _add_settled(self) -> None:
         """Add reports to the event log once no earlier report can still arrive."""
         self._waiting.sort(key=lambda report: report.moment_ms)
-        settled_ms = (time.monotonic() - _SETTLE_S) * 1000
+        settled_ms = (clocks.monotonic() - _SETTLE_S) * 1000
         while self._waiting and self._waiting[0].moment_ms <= settled_ms:
             self._add_report(self._waiting.pop(0))
 

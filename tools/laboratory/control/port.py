@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING
 import trio
 
 from ....node.http.conversation import Request, Response, encode_head
+from ....node.platforms import clocks
 from ....slots.address import Address
 from ...admin.connection import Access
 from ...common.web import Streaming, WebPort, json_response, page_file, response_of, send
@@ -46,7 +47,7 @@ class ControlPort(WebPort):
         `on_nodes` is called whenever a node is added or removed.
         """
         self._cluster = cluster
-        self._began_s = time.monotonic()
+        self._began_s = clocks.monotonic()
         self._event_log = EventLog(_members(cluster), cluster.node_timeout_ms)
         if cluster.is_self_managed:
             self._event_log.plan = plan_of(cluster.nodes[0].items("CLUSTER", "PLAN"))

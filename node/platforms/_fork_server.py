@@ -1,17 +1,15 @@
-"""The fork server: a process that preloads Clustrio and forks on request (see `forks.py`).
-
-    python -m clustrio.tools.local.fork_server  (standard input is the request socket)
+"""The fork server: a process that forks on request. Its standard input is the request socket.
 
 * A child runs a module's `main` with the arguments, standard streams, working directory and
   environment that a new process would have.
 * A request is a line of JSON with four file descriptors: the three standard streams, and a socket
   for the exit code. The response is the process ID.
-* The server exits when its client does, which closes the request socket. Bound children are killed
-  at that point. A supervisor is not bound, because it watches its own input and has to clean up
-  first.
+* The server exits when its client does, which closes the request socket. It first gives children
+  with `saves_data` time to shut down. The kernel kills the rest when the server exits.
 """
 
 import contextlib
+import ctypes
 import gc
 import json
 import os
@@ -19,16 +17,20 @@ import select
 import signal
 import socket
 import sys
+import time
 import traceback
 from importlib import import_module
 from typing import Final, NoReturn
 
 from setproctitle import setproctitle
 
-from .supervisor import die_with, load_everything, settle_in
+from .children import SAVE_TIMEOUT_S
+
+assert sys.platform == "linux"
 
 #: Standard input, output and error, and the socket for the exit code.
 _DESCRIPTORS: Final = 4
+_SET_DEATH_SIGNAL: Final = 1
 
 
 class _Forks:
@@ -37,10 +39,11 @@ class _Forks:
     def __init__(self) -> None:
         self._orders = socket.socket(fileno=os.dup(0))
         self._lines: dict[int, socket.socket] = {}
-        self._bound: set[int] = set()
+        self._saving: set[int] = set()
         self._alarm, self._bell = socket.socketpair()
         self._bell.setblocking(False)
         signal.signal(signal.SIGCHLD, lambda number, frame: None)
+        signal.signal(signal.SIGTERM, lambda number, frame: sys.exit())
         signal.set_wakeup_fd(self._bell.fileno(), warn_on_full_buffer=False)
 
     def serve(self) -> None:
@@ -72,8 +75,8 @@ class _Forks:
         for file in files:
             os.close(file)
         self._lines[pid] = socket.socket(fileno=line)
-        if order["is_bound"]:
-            self._bound.add(pid)
+        if order["saves_data"]:
+            self._saving.add(pid)
         return True
 
     def _reap(self) -> None:
@@ -81,23 +84,34 @@ class _Forks:
             pid, status = os.waitpid(-1, os.WNOHANG)
             if not pid:
                 return
-            self._bound.discard(pid)
+            self._saving.discard(pid)
             # The client may have gone away.
             with self._lines.pop(pid) as line, contextlib.suppress(BrokenPipeError):
                 line.sendall(b"%d" % os.waitstatus_to_exitcode(status))
 
     def end(self) -> None:
-        """Kill all children that are bound to this process."""
-        for pid in self._bound:
-            os.kill(pid, signal.SIGKILL)
+        """Stop the children, and give those that have data time to save it."""
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)
+        for pid in self._lines:
+            for number in (
+                (signal.SIGTERM, signal.SIGCONT) if pid in self._saving else (signal.SIGKILL,)
+            ):
+                with contextlib.suppress(ProcessLookupError):
+                    os.kill(pid, number)
+        deadline_s = time.monotonic() + SAVE_TIMEOUT_S
+        while self._saving and time.monotonic() < deadline_s:
+            time.sleep(0.01)
+            self._reap()
 
     def _become(self, order: dict[str, object], files: list[int], parent: int) -> NoReturn:
         """Run the requested program in the child process. This never returns."""
         code: object = 1
         try:
             os.setsid()
-            if order["is_bound"]:
-                die_with(parent)
+            signal.signal(signal.SIGTERM, signal.SIG_DFL)
+            ctypes.CDLL(None).prctl(_SET_DEATH_SIGNAL, signal.SIGKILL)
+            if os.getppid() != parent:
+                os._exit(1)
             signal.set_wakeup_fd(-1)
             signal.signal(signal.SIGCHLD, signal.SIG_DFL)
             # Reply only after creating a process group, which the client needs to stop the child.
@@ -120,7 +134,10 @@ def _run(order: dict[str, object], files: list[int]) -> object:
     words, environment = order["words"], order["environment"]
     assert isinstance(words, list)
     assert isinstance(environment, dict)
-    settle_in(str(order["directory"]), files)
+    os.chdir(str(order["directory"]))
+    for number, file in enumerate(files):
+        os.dup2(file, number)
+        os.close(file)
     sys.stdin = open(0, closefd=False)  # noqa: SIM115
     sys.stdout = open(1, "w", closefd=False)  # noqa: SIM115
     sys.stderr = open(2, "w", buffering=1, closefd=False)  # noqa: SIM115
@@ -133,7 +150,6 @@ def _run(order: dict[str, object], files: list[int]) -> object:
 
 
 def main() -> None:
-    load_everything()
     # Set the title before changing the environment, which is adjacent to it in memory.
     setproctitle("clustrio-forge")
     forks = _Forks()
@@ -141,7 +157,3 @@ def main() -> None:
         forks.serve()
     finally:
         forks.end()
-
-
-if __name__ == "__main__":
-    main()

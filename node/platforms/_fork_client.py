@@ -1,0 +1,120 @@
+"""The client of the fork server (see `_fork_server.py`), which it starts on first use."""
+
+import contextlib
+import json
+import os
+import select
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from collections.abc import Mapping, Sequence
+from pathlib import Path
+
+assert sys.platform == "linux"
+
+
+class Fork:
+    """A forked process with the interface of `subprocess.Popen`."""
+
+    def __init__(self, pid: int, line: socket.socket) -> None:
+        self.pid = pid
+        self.returncode: int | None = None
+        self._line = line
+
+    def poll(self) -> int | None:
+        """Return the exit code, or None if the process is still running."""
+        with contextlib.suppress(subprocess.TimeoutExpired):
+            self.wait(0.0)
+        return self.returncode
+
+    def wait(self, timeout: float | None = None) -> int:
+        """Wait for the process and return its exit code, which is negative after a signal."""
+        if self.returncode is None:
+            poller = select.poll()
+            poller.register(self._line, select.POLLIN)
+            if not poller.poll(None if timeout is None else timeout * 1000):
+                raise subprocess.TimeoutExpired(f"process {self.pid}", timeout or 0.0)
+            # EOF means that the fork server was killed, and this process with it.
+            self.returncode = int(self._line.recv(64) or -signal.SIGKILL)
+            self._line.close()
+        return self.returncode
+
+    def terminate(self) -> None:
+        self.send_signal(signal.SIGTERM)
+
+    def kill(self) -> None:
+        """Kill the process and the rest of its group."""
+        if self.poll() is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self.pid, signal.SIGKILL)
+
+    def send_signal(self, number: int) -> None:
+        """Send a signal, unless the process has exited."""
+        if self.poll() is None:
+            with contextlib.suppress(ProcessLookupError):
+                os.kill(self.pid, number)
+
+
+class ForkClient:
+    """A client of the fork server, which is started on first use."""
+
+    def __init__(self, server_module: str) -> None:
+        self._server_module = server_module
+        self._lock = threading.Lock()
+        self._orders: socket.socket | None = None
+        # Reset after a fork, or parent and child would share the connection.
+        os.register_at_fork(after_in_child=self._begin_anew)
+
+    def _begin_anew(self) -> None:
+        self._lock = threading.Lock()
+        if self._orders is not None:
+            self._orders.close()
+            self._orders = None
+
+    def start(
+        self,
+        module: str,
+        words: Sequence[str],
+        files: Sequence[int],
+        directory: Path | None,
+        environment: Mapping[str, str] | None,
+        saves_data: bool,
+    ) -> Fork:
+        """Run a module's `main` in a forked process, with `files` as its standard streams."""
+        order = {
+            "module": module,
+            "words": list(words),
+            "directory": str(directory or Path.cwd()),
+            "environment": dict(os.environ if environment is None else environment),
+            "saves_data": saves_data,
+        }
+        data = json.dumps(order).encode() + b"\n"
+        with self._lock:
+            for _ in range(2):
+                if self._orders is None:
+                    self._orders = _start_process(self._server_module)
+                ours, theirs = socket.socketpair()
+                with theirs, contextlib.suppress(BrokenPipeError, ConnectionResetError):
+                    sent = socket.send_fds(self._orders, [data], [*files, theirs.fileno()])
+                    self._orders.sendall(data[sent:])
+                    answer = self._orders.recv(64)
+                    if answer:
+                        return Fork(int(answer), ours)
+                # The fork server was killed, so start a new one.
+                ours.close()
+                self._orders.close()
+                self._orders = None
+        raise ChildProcessError("the fork server failed to start; see stderr for details")
+
+
+def _start_process(module: str) -> socket.socket:
+    ours, theirs = socket.socketpair()
+    with theirs:
+        process = subprocess.Popen(
+            [sys.executable, "-m", module], stdin=theirs.fileno(), start_new_session=True
+        )
+    # The server exits with this process and is never waited for, so avoid Popen's ResourceWarning.
+    process.returncode = 0
+    return ours
