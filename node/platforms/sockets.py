@@ -7,6 +7,7 @@ There are no Unix sockets either, and socket pairs are TCP connections over loop
 import errno
 import os
 import socket
+import subprocess
 import sys
 from contextlib import suppress
 from typing import Any, Final
@@ -35,7 +36,6 @@ else:
 
 if sys.platform == "win32":
     import ctypes
-    import subprocess
     from ipaddress import ip_address
 
     winsock: Final = ctypes.WinDLL("ws2_32", use_last_error=True)
@@ -79,7 +79,7 @@ if sys.platform == "win32":
         reader, writer = open_pair()
         return reader.detach(), writer.detach()
 
-    def inheriting(descriptors: list[int]) -> dict[str, Any]:
+    def _inheriting(descriptors: list[int]) -> dict[str, Any]:
         """Return the options for `Popen` that pass sockets to a helper under the same numbers."""
         for descriptor in descriptors:
             os.set_handle_inheritable(descriptor, True)
@@ -122,13 +122,7 @@ if sys.platform == "win32":
     def open_unix(kind: int) -> socket.socket:
         raise UnsupportedError("Unix sockets are not available on Windows. Use a TCP port instead.")
 
-    def raise_descriptor_limit(wanted: int) -> int:
-        """Try to allow `wanted` open descriptors, and return how many of them are available."""
-        return wanted  # The limit of the C runtime doesn't apply to sockets.
-
 else:
-    import resource
-
     _PLACEHOLDER_FAMILY: Final = socket.AF_UNIX
 
     read = os.read
@@ -144,7 +138,7 @@ else:
         # A socket pair would be full after a few hundred writes of one byte.
         return os.pipe()
 
-    def inheriting(descriptors: list[int]) -> dict[str, Any]:
+    def _inheriting(descriptors: list[int]) -> dict[str, Any]:
         """Return the options for `Popen` that pass sockets to a helper under the same numbers."""
         return {"pass_fds": descriptors}
 
@@ -163,22 +157,6 @@ else:
     def open_unix(kind: int) -> socket.socket:
         """Return a new Unix socket. On Windows, raise UnsupportedError."""
         return socket.socket(socket.AF_UNIX, kind)
-
-    def raise_descriptor_limit(wanted: int) -> int:
-        """Try to allow `wanted` open descriptors, and return how many of them are available."""
-        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-        if soft == resource.RLIM_INFINITY or soft >= wanted:
-            return wanted
-        # macOS reports no hard limit although it has one, so search for the highest valid value.
-        attempt = ceiling = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
-        while soft < ceiling:
-            try:
-                resource.setrlimit(resource.RLIMIT_NOFILE, (attempt, hard))
-                soft = attempt
-            except (OSError, ValueError):
-                ceiling = attempt - 1
-            attempt = (soft + ceiling + 1) // 2
-        return soft
 
 
 # --- listening -----------------------------------------------------------------------------------
@@ -273,10 +251,23 @@ def connect_blocking(host: str, port: int, timeout_s: float) -> socket.socket:
     return connecting.connect(host, port, timeout_s)
 
 
+async def start_helper(command: list[str], descriptors: list[int]) -> trio.Process:
+    """Start a process that inherits sockets. Its output and errors can be read from `stdout`."""
+    process: trio.Process = await trio.lowlevel.open_process(
+        command,
+        stdin=subprocess.DEVNULL,
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        **_inheriting(descriptors),
+    )
+    return process
+
+
 def adopt(descriptor: int) -> socket.socket:
-    """Take over a socket that was passed with `inheriting`. It isn't passed on to children."""
+    """Take over a socket that was passed by `start_helper`. It isn't passed on to children."""
     inherited = socket.socket(fileno=descriptor)
     inherited.set_inheritable(False)
+    inherited.setblocking(True)
     return inherited
 
 

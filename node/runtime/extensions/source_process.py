@@ -1,6 +1,5 @@
 """Start the process that loads missing keys, and restart it when it exits."""
 
-import subprocess
 import sys
 from contextlib import ExitStack
 from typing import Final
@@ -19,6 +18,7 @@ from ..clients.dataplane import DataPlane
 _LOADERS: Final = 8
 _PAUSE_MIN_S: Final = 0.1
 _PAUSE_MAX_S: Final = 30.0
+_NO_ADDRESS: Final = ":0"
 _MODULE: Final = "clustrio.node.runtime.extensions.source_worker"
 
 
@@ -59,24 +59,26 @@ class SourceProcess:
             pause_s = min(2 * pause_s, _PAUSE_MAX_S)
 
     async def _run_once(self) -> int:
+        # The process exits when this socket is closed, which also happens if the node is killed.
+        lifeline, watched = sockets.open_pair()
+        with lifeline, watched:
+            return await self._run_with(watched)
+
+    async def _run_with(self, watched: sockets.Socket) -> int:
         with ExitStack() as stack:
-            descriptors = [
+            descriptors = [watched.fileno()]
+            descriptors += [
                 stack.enter_context(self._connect()).fileno() for _ in range(self._connections)
             ]
-            process = await trio.lowlevel.open_process(
-                [sys.executable, "-m", _MODULE, *self._words, "--", *map(str, descriptors)],
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                stderr=subprocess.STDOUT,
-                **sockets.inheriting(descriptors),
-            )
+            command = [sys.executable, "-m", _MODULE, *self._words, "--", *map(str, descriptors)]
+            process = await sockets.start_helper(command, descriptors)
         try:
             assert process.stdout is not None
             unfinished = b""
             async for data in process.stdout:
                 *lines, unfinished = (unfinished + data).split(b"\n")
                 for line in lines:
-                    self._log.warning(f"Sources: {line.decode(errors='replace')}")
+                    self._log.warning(f"Sources: {line.decode(errors='replace').rstrip()}")
             return await process.wait()
         finally:
             process.kill()
@@ -87,6 +89,8 @@ class SourceProcess:
         """Open a connection to the node with full permissions, and return the other end."""
         own, other = sockets.open_pair()
         session = self._plane.add(own)
+        # On Windows, the pair uses TCP, but it must not look like a client from outside.
+        session.address = session.local_address = _NO_ADDRESS
         session.account = self._plane.machine.parts[Accounts].node
         session.authenticated, session.name = True, b"clustrio-source"
         session.stream.logged_in()

@@ -1,28 +1,28 @@
 """The helper process that loads missing keys for a node.
 
     python -m clustrio.node.runtime.extensions.source_worker \\
-        [--show-errors] DIRECTORY EXTENSION... -- DESCRIPTOR...
+        [--show-errors] DIRECTORY EXTENSION... -- LIFELINE DESCRIPTOR...
 
 Each descriptor is a connection to the node, served by its own thread. Most threads request missing
 keys, call the matching source function, and store the result. Each source with a writer has an
-additional thread, which writes clients' changes to the database. The process exits when its
-connections are closed.
+additional thread, which writes clients' changes to the database. The process exits when the node
+closes LIFELINE or a connection.
 """
 
-import os
 import sys
 import traceback
 from collections.abc import Callable, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import partial
 from inspect import isawaitable
+from io import TextIOWrapper
 from typing import Any, Final
 
 import hiredis
 
 from ...client.channel import Answer, Argument, Channel, Command
 from ...config import Config
-from ...platforms import clocks, sockets, threads
+from ...platforms import clocks, files, process, sockets, threads
 from ...sources.declaring import DECLARED, PAUSE_MS, SourceFunction, find
 from .files import load_extensions
 
@@ -236,19 +236,27 @@ def main(words: Sequence[str]) -> None:
     shows_errors = words[0] == "--show-errors"
     words = words[shows_errors:]
     middle = words.index("--")
+    lifeline, *connections = [sockets.adopt(int(word)) for word in words[middle + 1 :]]
+    threads.start(partial(_exit_with_node, lifeline), "lifeline")
+    for stream in (sys.stdout, sys.stderr):
+        # The node decodes the output as UTF-8, which isn't the default on Windows.
+        assert isinstance(stream, TextIOWrapper)
+        stream.reconfigure(encoding="utf-8", errors="backslashreplace")
     # Resolve relative paths in sources like the path of the extension file, not relative to the
     # data directory.
-    directory = os.path.abspath(words[0])
+    directory = files.absolute_path(words[0])
     try:
-        os.chdir(directory)
+        files.enter_directory(directory)
     except OSError as failure:
-        print(f"relative paths are resolved from {os.getcwd()}: {failure}", flush=True)
+        print(
+            f"relative paths are resolved from {files.working_directory()}: {failure}", flush=True
+        )
     config = Config()
     config.other_lines += [("extension", [name]) for name in words[1:middle]]
     load_extensions(config, directory)
     with ExitStack() as stack:
         finish = finisher(stack, DECLARED)
-        nodes = [Node(sockets.adopt(int(word))) for word in words[middle + 1 :]]
+        nodes = [Node(each) for each in connections]
         savers = [
             Saver(nodes.pop(), each, finish, shows_errors=shows_errors)
             for each in DECLARED
@@ -263,6 +271,13 @@ def main(words: Sequence[str]) -> None:
             thread.join()
 
 
+def _exit_with_node(lifeline: sockets.Socket) -> None:
+    """Exit once the node is gone. Workers don't notice that while waiting for the database."""
+    with suppress(ConnectionError):  # Windows resets the connections of a killed process.
+        lifeline.recv(1)
+    process.exit_now(0)
+
+
 def _run(worker: Loader | Saver) -> None:
     try:
         worker.run()
@@ -273,7 +288,7 @@ def _run(worker: Loader | Saver) -> None:
         code = 1
     # Exit without joining the other threads, which may be blocked on the database.
     sys.stderr.flush()
-    os._exit(code)
+    process.exit_now(code)
 
 
 if __name__ == "__main__":

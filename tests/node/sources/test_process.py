@@ -1,0 +1,37 @@
+"""The process that runs the sources of a real node."""
+
+from pathlib import Path
+
+import pytest
+
+from clustrio.node.platforms import process
+
+from ...support.platforms import kill_process
+from ...support.servers import start_clustrio
+from ...support.waiting import wait_for
+
+pytestmark = pytest.mark.slow
+
+#: The helper hangs while it loads the extension, so it never reads from its connections.
+_HANGING = """
+import os, pathlib, sys, time
+from clustrio.extension import source
+
+@source("user:{id}", ttl="1m")
+def load(id: int) -> str:
+    return "Ann"
+
+if sys.argv[0].endswith("source_worker.py"):
+    pathlib.Path(__file__).with_name("pid").write_text(f"{os.getpid()}.")
+    time.sleep(300)
+"""
+
+
+def test_a_helper_that_hangs_does_not_outlive_a_killed_node(tmp_path: Path) -> None:
+    extension, noted = tmp_path / "hanging.py", tmp_path / "pid"
+    extension.write_text(_HANGING)
+    with start_clustrio("--extension", str(extension)) as server:
+        wait_for(lambda: noted.exists() and noted.read_text().endswith("."))
+        helper = int(noted.read_text()[:-1])
+        kill_process(server.pid)
+        wait_for(lambda: not process.is_running(helper))

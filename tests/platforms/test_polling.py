@@ -1,0 +1,143 @@
+"""The system's poller and the portable poller behave the same."""
+
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack, closing, suppress
+
+import pytest
+import trio
+from trio.testing import wait_all_tasks_blocked
+
+from clustrio.node.platforms import polling, process, sockets
+from clustrio.node.platforms.polling import READABLE, WRITABLE, SocketPoller
+
+from ..support.waiting import PATIENCE_S
+
+Pair = Callable[[], tuple[socket.socket, socket.socket]]
+
+
+@pytest.fixture
+def pair() -> Iterator[Pair]:
+    with ExitStack() as stack:
+
+        def open_pair() -> tuple[socket.socket, socket.socket]:
+            ours, theirs = map(stack.enter_context, sockets.open_pair())
+            return ours, theirs
+
+        yield open_pair
+
+
+@pytest.fixture(params=[polling.Poller, polling.PortablePoller], ids=["system", "portable"])
+def poller(request: pytest.FixtureRequest) -> Iterator[SocketPoller]:
+    with closing(request.param()) as made:
+        yield made
+
+
+async def collect(poller: SocketPoller, seen: polling.Events, waits: list[None]) -> None:
+    """Wait until there are events, as the data plane does."""
+    with trio.fail_after(PATIENCE_S):
+        while not seen:
+            waits.append(None)
+            await poller.wait()
+            seen += poller.poll(0)
+
+
+def test_only_watched_events_are_reported(poller: SocketPoller, pair: Pair) -> None:
+    ours, theirs = pair()
+    descriptor = ours.fileno()
+    poller.watch(descriptor, writable=False)
+    assert poller.poll(0) == poller.poll(0.0001) == poller.poll(0.002) == []
+    theirs.send(b"x")
+    assert poller.poll(PATIENCE_S) == poller.poll(0) == [(descriptor, READABLE)]
+    poller.change(descriptor, writable=True)
+    assert poller.poll(0) == [(descriptor, READABLE | WRITABLE)]
+    poller.change(descriptor, writable=True, readable=False)
+    assert poller.poll(0) == [(descriptor, WRITABLE)]
+    poller.change(descriptor, writable=False, readable=False)
+    assert poller.poll(0) == []
+    poller.change(descriptor, writable=True)
+    poller.forget(descriptor)
+    assert poller.poll(0) == []
+
+
+def test_a_peer_that_only_reads_causes_no_events(poller: SocketPoller, pair: Pair) -> None:
+    ours, theirs = pair()
+    theirs.shutdown(socket.SHUT_WR)
+    assert ours.recv(1) == b""
+    poller.watch(ours.fileno(), writable=False)
+    poller.change(ours.fileno(), writable=False, readable=False)
+    assert poller.poll(0) == []
+
+
+@pytest.mark.parametrize("was_empty", [False, True])
+async def test_a_socket_added_during_a_wait_ends_it(
+    poller: SocketPoller, pair: Pair, was_empty: bool
+) -> None:
+    seen: polling.Events = []
+    if not was_empty:
+        poller.watch(pair()[0].fileno(), writable=False)
+    ours, theirs = pair()
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(collect, poller, seen, [])
+        await wait_all_tasks_blocked()
+        poller.watch(ours.fileno(), writable=False)
+        theirs.send(b"x")
+    assert seen == [(ours.fileno(), READABLE)]
+
+
+async def test_a_wait_only_ends_for_a_reason(poller: SocketPoller, pair: Pair) -> None:
+    seen, waits = polling.Events(), list[None]()
+    ours, other = pair()[0], pair()[0]
+    poller.watch(ours.fileno(), writable=False)
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(collect, poller, seen, waits)
+        await wait_all_tasks_blocked()
+        poller.watch(other.fileno(), writable=False)
+        await wait_all_tasks_blocked(0.02)
+        poller.change(ours.fileno(), writable=True)
+    assert seen == [(ours.fileno(), WRITABLE)]
+    assert len(waits) <= 2
+
+
+async def test_a_wait_does_not_keep_a_closed_port_open(poller: SocketPoller) -> None:
+    async with trio.open_nursery() as nursery:
+        with sockets.listen_tcp("127.0.0.1", 0, 1) as listener:
+            address = listener.getsockname()
+            poller.watch(listener.fileno(), writable=False)
+            nursery.start_soon(poller.wait)
+            await wait_all_tasks_blocked(0.02)
+            poller.forget(listener.fileno())
+        sockets.listen_tcp(*address, 1).close()
+        nursery.cancel_scope.cancel()
+
+
+async def test_a_cancelled_wait_leaves_no_events(poller: SocketPoller, pair: Pair) -> None:
+    poller.watch(pair()[0].fileno(), writable=False)
+    for _ in range(50):
+        with trio.move_on_after(0):
+            await poller.wait()
+        assert poller.poll(0) == []
+
+
+def test_every_ready_socket_gets_its_turn(poller: SocketPoller) -> None:
+    """The compiled core only takes the first 1,024 events. `select.select` is limited to 512."""
+    if process.raise_descriptor_limit(1500) < 1500:
+        pytest.skip("the descriptor limit is too low")
+    with ExitStack() as stack:
+        wanted = {stack.enter_context(sockets.Placeholder()).fileno() for _ in range(1100)}
+        for descriptor in wanted:
+            poller.watch(descriptor, writable=True)
+        assert {each for _ in range(2) for each, _ in poller.poll(0)[:1024]} == wanted
+
+
+def test_a_full_socket_becomes_writable_again(poller: SocketPoller, pair: Pair) -> None:
+    ours, theirs = pair()
+    ours.setblocking(False)
+    sent = 0
+    with suppress(BlockingIOError):
+        while True:
+            sent += sockets.write(ours.fileno(), bytes(1 << 16))
+    poller.watch(ours.fileno(), writable=True)
+    while sent:
+        sent -= len(theirs.recv(1 << 20))
+    assert poller.poll(PATIENCE_S) == [(ours.fileno(), WRITABLE)]
