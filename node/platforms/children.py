@@ -253,7 +253,7 @@ for _ in range(50):
         def close(self) -> None:
             _windows_objects.close(self._job)
 
-    def _without_launcher(
+    def without_launcher(
         words: Sequence[str], environment: Mapping[str, str] | None
     ) -> tuple[Sequence[str], Mapping[str, str] | None]:
         """Bypass the launcher of a virtual environment, in the same way as `multiprocessing`."""
@@ -360,7 +360,7 @@ n=0; while kill -s 0 $pid && [ $((n += 1)) -le {SAVE_TIMEOUT_S} ]; do sleep 1; d
                     os.killpg(self._watcher.pid, signal.SIGKILL)
                 self._watcher.communicate()
 
-    def _without_launcher(
+    def without_launcher(
         words: Sequence[str], environment: Mapping[str, str] | None
     ) -> tuple[Sequence[str], Mapping[str, str] | None]:
         return words, environment
@@ -422,7 +422,7 @@ def start(
     saves_data: when this process exits, send SIGTERM first and wait for SAVE_TIMEOUT_S. Windows
         always kills the child immediately.
     """
-    words, environment = _without_launcher(words, environment)
+    words, environment = without_launcher(words, environment)
     leash = _Leash(shares_terminal=shares_terminal, saves_data=saves_data)
     with contextlib.ExitStack() as undo:
         undo.callback(leash.close)

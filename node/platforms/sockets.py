@@ -10,7 +10,7 @@ import socket
 import subprocess
 import sys
 from contextlib import suppress
-from typing import Any, Final
+from typing import Final
 
 import trio
 
@@ -37,6 +37,8 @@ else:
 if sys.platform == "win32":
     import ctypes
     from ipaddress import ip_address
+
+    from . import children
 
     winsock: Final = ctypes.WinDLL("ws2_32", use_last_error=True)
 
@@ -79,15 +81,31 @@ if sys.platform == "win32":
         reader, writer = open_pair()
         return reader.detach(), writer.detach()
 
-    def _inheriting(descriptors: list[int]) -> dict[str, Any]:
-        """Return the options for `Popen` that pass sockets to a helper under the same numbers."""
-        for descriptor in descriptors:
-            os.set_handle_inheritable(descriptor, True)
-        return {
-            "startupinfo": subprocess.STARTUPINFO(lpAttributeList={"handle_list": descriptors}),
+    async def start_helper(command: list[str], passed: list[socket.socket]) -> trio.Process:
+        """Start a Python process that calls `receive_passed`. `stdout` also has its errors."""
+        # Sockets are shared with a process ID, which must not be that of a launcher.
+        words, environment = children.without_launcher(command, None)
+        helper = await trio.lowlevel.open_process(
+            words,
+            env=environment,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
             # Otherwise, a console window would open if this process has none.
-            "creationflags": subprocess.CREATE_NO_WINDOW,
-        }
+            creationflags=subprocess.CREATE_NO_WINDOW,
+        )
+        assert helper.stdin is not None
+        # If this fails, the helper has exited or will do so, and the caller reads the reason.
+        with suppress(OSError, trio.BrokenResourceError):
+            async with helper.stdin as stdin:
+                shares = " ".join(each.share(helper.pid).hex() for each in passed)
+                await stdin.send_all(shares.encode())
+        return helper
+
+    def receive_passed() -> list[socket.socket]:
+        """Return the sockets that `start_helper` has passed to this process."""
+        shares = sys.stdin.read().split()
+        return [_adopt(socket.fromshare(bytes.fromhex(each))) for each in shares]
 
     async def connect(host: str, port: int, source: str | None = None) -> trio.SocketStream:
         """Open a TCP connection, optionally from the local address `source`."""
@@ -122,8 +140,15 @@ if sys.platform == "win32":
     def open_unix(kind: int) -> socket.socket:
         raise UnsupportedError("Unix sockets are not available on Windows. Use a TCP port instead.")
 
+    def raise_descriptor_limit(wanted: int) -> int:
+        """Try to allow `wanted` open descriptors, and return how many of them are available."""
+        return wanted  # The limit of the C runtime doesn't apply to sockets.
+
 else:
+    import resource
+
     _PLACEHOLDER_FAMILY: Final = socket.AF_UNIX
+    _PASSED_VARIABLE: Final = "CLUSTRIO_PASSED_SOCKETS"
 
     read = os.read
     write = os.write
@@ -138,9 +163,22 @@ else:
         # A socket pair would be full after a few hundred writes of one byte.
         return os.pipe()
 
-    def _inheriting(descriptors: list[int]) -> dict[str, Any]:
-        """Return the options for `Popen` that pass sockets to a helper under the same numbers."""
-        return {"pass_fds": descriptors}
+    async def start_helper(command: list[str], passed: list[socket.socket]) -> trio.Process:
+        """Start a Python process that calls `receive_passed`. `stdout` also has its errors."""
+        descriptors = [each.fileno() for each in passed]
+        return await trio.lowlevel.open_process(
+            command,
+            env={**os.environ, _PASSED_VARIABLE: " ".join(map(str, descriptors))},
+            stdin=subprocess.DEVNULL,
+            stdout=subprocess.PIPE,
+            stderr=subprocess.STDOUT,
+            pass_fds=descriptors,
+        )
+
+    def receive_passed() -> list[socket.socket]:
+        """Return the sockets that `start_helper` has passed to this process."""
+        descriptors = os.environ.pop(_PASSED_VARIABLE).split()
+        return [_adopt(socket.socket(fileno=int(each))) for each in descriptors]
 
     async def connect(host: str, port: int, source: str | None = None) -> trio.SocketStream:
         """Open a TCP connection, optionally from the local address `source`."""
@@ -157,6 +195,22 @@ else:
     def open_unix(kind: int) -> socket.socket:
         """Return a new Unix socket. On Windows, raise UnsupportedError."""
         return socket.socket(socket.AF_UNIX, kind)
+
+    def raise_descriptor_limit(wanted: int) -> int:
+        """Try to allow `wanted` open descriptors, and return how many of them are available."""
+        soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+        if soft == resource.RLIM_INFINITY or soft >= wanted:
+            return wanted
+        # macOS reports no hard limit although it has one, so search for the highest valid value.
+        attempt = ceiling = wanted if hard == resource.RLIM_INFINITY else min(wanted, hard)
+        while soft < ceiling:
+            try:
+                resource.setrlimit(resource.RLIMIT_NOFILE, (attempt, hard))
+                soft = attempt
+            except (OSError, ValueError):
+                ceiling = attempt - 1
+            attempt = (soft + ceiling + 1) // 2
+        return soft
 
 
 # --- listening -----------------------------------------------------------------------------------
@@ -251,24 +305,10 @@ def connect_blocking(host: str, port: int, timeout_s: float) -> socket.socket:
     return connecting.connect(host, port, timeout_s)
 
 
-async def start_helper(command: list[str], descriptors: list[int]) -> trio.Process:
-    """Start a process that inherits sockets. Its output and errors can be read from `stdout`."""
-    process: trio.Process = await trio.lowlevel.open_process(
-        command,
-        stdin=subprocess.DEVNULL,
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        **_inheriting(descriptors),
-    )
-    return process
-
-
-def adopt(descriptor: int) -> socket.socket:
-    """Take over a socket that was passed by `start_helper`. It isn't passed on to children."""
-    inherited = socket.socket(fileno=descriptor)
-    inherited.set_inheritable(False)
-    inherited.setblocking(True)
-    return inherited
+def _adopt(passed: socket.socket) -> socket.socket:
+    passed.set_inheritable(False)
+    passed.setblocking(True)
+    return passed
 
 
 def divert(connection: socket.socket) -> tuple[socket.socket, socket.socket]:

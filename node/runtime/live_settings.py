@@ -9,7 +9,7 @@ from typing import Final
 
 from ..config.syntax import bytes_from
 from ..machine import Machine
-from ..platforms import polling, process, sockets
+from ..platforms import polling, sockets
 from .clients.dataplane import DataPlane
 from .clients.listeners import HTTP_CONNECTIONS_MAX, CannotListenError, open_tcp_listeners
 from .cluster.bus import UNIDENTIFIED_LINKS_MAX
@@ -137,7 +137,7 @@ def possible_clients(wanted: int, reserved: int) -> int:
     If there are very few descriptors, clients get a quarter of them.
     """
     wanted = min(wanted, polling.SOCKETS_MAX - RESERVED_DESCRIPTORS)
-    ceiling = process.raise_descriptor_limit(wanted + reserved)
+    ceiling = sockets.raise_descriptor_limit(wanted + reserved)
     return min(wanted, max(1, ceiling // 4, ceiling - reserved))
 
 
@@ -145,7 +145,7 @@ def possible_unidentified_links(machine: Machine) -> int:
     """Return how many unidentified bus links fit in the remaining descriptors."""
     assert machine.cluster is not None
     wanted = machine.config.maxclients + reserved_descriptors(machine)
-    left = UNIDENTIFIED_LINKS_MAX - (wanted - process.raise_descriptor_limit(wanted))
+    left = UNIDENTIFIED_LINKS_MAX - (wanted - sockets.raise_descriptor_limit(wanted))
     # A member's link starts out unidentified, and already has a descriptor reserved.
     return min(
         UNIDENTIFIED_LINKS_MAX, max(left, _STRANGERS_MIN, len(machine.cluster.core.state.nodes))

@@ -8,7 +8,7 @@ import pytest
 import trio
 from trio.testing import wait_all_tasks_blocked
 
-from clustrio.node.platforms import polling, process, sockets
+from clustrio.node.platforms import polling, sockets
 from clustrio.node.platforms.polling import READABLE, WRITABLE, SocketPoller
 
 from ..support.waiting import PATIENCE_S
@@ -121,7 +121,7 @@ async def test_a_cancelled_wait_leaves_no_events(poller: SocketPoller, pair: Pai
 
 def test_every_ready_socket_gets_its_turn(poller: SocketPoller) -> None:
     """The compiled core only takes the first 1,024 events. `select.select` is limited to 512."""
-    if process.raise_descriptor_limit(1500) < 1500:
+    if sockets.raise_descriptor_limit(1500) < 1500:
         pytest.skip("the descriptor limit is too low")
     with ExitStack() as stack:
         wanted = {stack.enter_context(sockets.Placeholder()).fileno() for _ in range(1100)}

@@ -95,14 +95,13 @@ def test_a_unix_socket_that_cannot_work_is_explained(tmp_path: Path) -> None:
 @pytest.mark.slow
 async def test_a_helper_inherits_sockets() -> None:
     script = (
-        "import sys; from clustrio.node.platforms import sockets\n"
-        "with sockets.adopt(int(sys.argv[1])) as line: print(line.recv(5).decode())"
+        "from clustrio.node.platforms import sockets\n"
+        "with sockets.receive_passed()[0] as line: print(line.recv(5).decode())"
     )
     ours, theirs = sockets.open_pair()
     with ours, theirs:
         ours.send(b"hello")
-        command = [sys.executable, "-c", script, str(theirs.fileno())]
-        helper = await sockets.start_helper(command, [theirs.fileno()])
+        helper = await sockets.start_helper([sys.executable, "-c", script], [theirs])
         assert isinstance(helper.stdout, trio.abc.ReceiveStream)
         async with helper.stdout as output:
             assert b"".join([each async for each in output]).strip() == b"hello"

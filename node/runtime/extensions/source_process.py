@@ -66,12 +66,9 @@ class SourceProcess:
 
     async def _run_with(self, watched: sockets.Socket) -> int:
         with ExitStack() as stack:
-            descriptors = [watched.fileno()]
-            descriptors += [
-                stack.enter_context(self._connect()).fileno() for _ in range(self._connections)
-            ]
-            command = [sys.executable, "-m", _MODULE, *self._words, "--", *map(str, descriptors)]
-            process = await sockets.start_helper(command, descriptors)
+            connections = [stack.enter_context(self._connect()) for _ in range(self._connections)]
+            command = [sys.executable, "-m", _MODULE, *self._words]
+            process = await sockets.start_helper(command, [watched, *connections])
         try:
             assert process.stdout is not None
             unfinished = b""

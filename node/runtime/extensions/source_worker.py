@@ -1,12 +1,12 @@
 """The helper process that loads missing keys for a node.
 
     python -m clustrio.node.runtime.extensions.source_worker \\
-        [--show-errors] DIRECTORY EXTENSION... -- LIFELINE DESCRIPTOR...
+        [--show-errors] DIRECTORY EXTENSION...
 
-Each descriptor is a connection to the node, served by its own thread. Most threads request missing
+The node passes it sockets. The first is a lifeline: the process exits when the node closes it. Each
+of the others is a connection to the node, served by its own thread. Most threads request missing
 keys, call the matching source function, and store the result. Each source with a writer has an
-additional thread, which writes clients' changes to the database. The process exits when the node
-closes LIFELINE or a connection.
+additional thread, which writes clients' changes to the database.
 """
 
 import sys
@@ -235,8 +235,7 @@ def main(words: Sequence[str]) -> None:
     """Load the extensions, and serve the node until it exits."""
     shows_errors = words[0] == "--show-errors"
     words = words[shows_errors:]
-    middle = words.index("--")
-    lifeline, *connections = [sockets.adopt(int(word)) for word in words[middle + 1 :]]
+    lifeline, *connections = sockets.receive_passed()
     threads.start(partial(_exit_with_node, lifeline), "lifeline")
     for stream in (sys.stdout, sys.stderr):
         # The node decodes the output as UTF-8, which isn't the default on Windows.
@@ -252,7 +251,7 @@ def main(words: Sequence[str]) -> None:
             f"relative paths are resolved from {files.working_directory()}: {failure}", flush=True
         )
     config = Config()
-    config.other_lines += [("extension", [name]) for name in words[1:middle]]
+    config.other_lines += [("extension", [name]) for name in words[1:]]
     load_extensions(config, directory)
     with ExitStack() as stack:
         finish = finisher(stack, DECLARED)

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.node.platforms import process
+from clustrio.node.platforms import children
 
 from ...support.platforms import kill_process
 from ...support.servers import start_clustrio
@@ -34,4 +34,4 @@ def test_a_helper_that_hangs_does_not_outlive_a_killed_node(tmp_path: Path) -> N
         wait_for(lambda: noted.exists() and noted.read_text().endswith("."))
         helper = int(noted.read_text()[:-1])
         kill_process(server.pid)
-        wait_for(lambda: not process.is_running(helper))
+        wait_for(lambda: not children.is_alive(helper))
