@@ -1,6 +1,6 @@
 """Load the configured extensions at startup."""
 
-from pathlib import Path
+from pathlib import PurePath
 
 from ...commands import load_families
 from ...config import Config
@@ -22,13 +22,13 @@ def load_extensions(config: Config, directory: str) -> None:
         # Load the built-in commands first, so that name conflicts are detected.
         load_families()
         try:
-            _load(words[0], Path(directory))
+            _load(words[0], PurePath(directory))
         except ExtensionError as failure:
             line = f"extension {words[0]}"
             raise ConfigFileError(None, line, f"'{line}': {failure}") from failure
 
 
-def _load(name: str, directory: Path) -> None:
+def _load(name: str, directory: PurePath) -> None:
     if name.startswith("-"):
         turn_off(name[1:])
     elif name.startswith("+"):

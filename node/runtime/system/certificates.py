@@ -9,7 +9,7 @@ import ssl
 from collections.abc import Callable
 from datetime import UTC, datetime
 from hashlib import sha256
-from pathlib import Path
+from pathlib import PurePath
 from typing import Final
 
 from ...config import Config
@@ -33,7 +33,7 @@ class TlsFiles:
     def __init__(self, config: Config, records: Records) -> None:
         self._config = config
         self._records = records
-        self._digests: dict[Path, bytes] = {}
+        self._digests: dict[PurePath, bytes] = {}
         #: The contexts for new handshakes; None if TLS is not used.
         self.contexts: TlsContexts | None = None
 
@@ -41,11 +41,11 @@ class TlsFiles:
         """Create the contexts immediately, or raise CredentialError."""
         self.prepare(self.read())()
 
-    def in_effect(self) -> dict[Path, bytes]:
+    def in_effect(self) -> dict[PurePath, bytes]:
         """Return the digests that the files had when the contexts were created."""
         return self._digests
 
-    def read(self) -> dict[Path, bytes]:
+    def read(self) -> dict[PurePath, bytes]:
         """Return the digest of each file."""
         config = self._config
         if not is_tls_wanted(config):
@@ -54,10 +54,10 @@ class TlsFiles:
             *(config.tls_cert_file, config.tls_key_file, config.tls_dh_params_file),
             *(config.tls_client_cert_file, config.tls_client_key_file),
         )
-        paths = [*(Path(name) for name in names if name), *_authorities(config)]
+        paths = [*(PurePath(name) for name in names if name), *_authorities(config)]
         return {path: _digest(path) for path in paths}
 
-    def prepare(self, contents: dict[Path, bytes]) -> Callable[[], None]:
+    def prepare(self, contents: dict[PurePath, bytes]) -> Callable[[], None]:
         """Create the contexts, and return a function that uses them for new connections."""
         is_wanted = is_tls_wanted(self._config)
         try:
@@ -73,7 +73,7 @@ class TlsFiles:
         return apply
 
 
-def _digest(path: Path) -> bytes:
+def _digest(path: PurePath) -> bytes:
     try:
         return sha256(files.read_bytes(path)).digest()
     except OSError:
@@ -81,12 +81,12 @@ def _digest(path: Path) -> bytes:
         return b""
 
 
-def _authorities(config: Config) -> list[Path]:
+def _authorities(config: Config) -> list[PurePath]:
     """Return the files that may contain CA certificates."""
-    paths = [Path(config.tls_ca_cert_file)] if config.tls_ca_cert_file else []
+    paths = [PurePath(config.tls_ca_cert_file)] if config.tls_ca_cert_file else []
     if directory := config.tls_ca_cert_dir:
         try:
-            paths += (Path(directory, name) for name in files.list_directory(directory))
+            paths += (PurePath(directory, name) for name in files.list_directory(directory))
         except OSError as failure:
             raise CredentialError(f"Failed to load CA certificates: {failure}") from None
     return paths
@@ -108,7 +108,7 @@ def certificates_in_use(config: Config) -> dict[str, Certificate]:
     return {name: certificates[0] for name, certificates in found.items() if certificates}
 
 
-def _read(path: str | Path | None) -> list[Certificate]:
+def _read(path: str | PurePath | None) -> list[Certificate]:
     """Return the certificates in a file in order, or an empty list if it can't be parsed."""
     if not path:
         return []

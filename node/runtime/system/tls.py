@@ -8,14 +8,13 @@ kernel. The data plane doesn't handle handshakes; see `tls_handshakes.py`.
 import contextlib
 import ssl
 from collections.abc import Callable
-from pathlib import Path
 from typing import Final
 
 import trio
 from attrs import frozen
 
 from ...config import Config
-from ...platforms import sockets
+from ...platforms import files, sockets
 
 #: The timeout of a handshake between nodes.
 _HANDSHAKE_TIMEOUT_S: Final = 10.0
@@ -158,7 +157,7 @@ def _version_range(text: str | None) -> tuple[ssl.TLSVersion, ssl.TLSVersion]:
 
 def _load_identity(context: ssl.SSLContext, certificate: str, key: str, password: str) -> None:
     for path in (certificate, key):
-        if not Path(path).is_file():
+        if not files.exists(path):
             raise TlsSetupError(f"Failed to load certificate or key: {path}: no such file")
     try:
         # Without a password callback, OpenSSL would ask for the passphrase in the terminal.

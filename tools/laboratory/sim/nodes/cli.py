@@ -12,7 +12,7 @@ from collections.abc import Mapping
 from contextlib import ExitStack
 from typing import Any, Final
 
-from .....node.platforms import shell
+from .....node.platforms import UnsupportedError, forking, shell
 from ..durable.bugs import BUGS as DURABLE_BUGS
 from ..many import Job, add_options, run_many, seed_of
 from ..planting import Bug, planted
@@ -46,6 +46,10 @@ def add_arguments(parser: ArgumentParser) -> None:
 
 def run(options: Namespace) -> int:
     """Run the seeds, and return the exit code."""
+    if not forking.CAN_FORK:
+        raise UnsupportedError(
+            "this simulator needs fork, which Windows doesn't have: run it in WSL"
+        )
     seed = seed_of(options.seed)
     is_durable = True if options.bug else options.durable
     fixed = {"faults": options.faults, "durable": is_durable, "bug": options.bug}

@@ -75,7 +75,6 @@ class Node(Host):
         log = _Log(self, config.loglevel)
         try:
             server = Server(config, log, shares_process=True)
-            server.plane.epoll = -1  # Makes the compiled core call the simulated `poll`.
             server.open_listeners()
         except CannotListenError as failure:
             log.warning(str(failure))

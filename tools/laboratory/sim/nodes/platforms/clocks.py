@@ -1,10 +1,12 @@
 """Virtual clocks. Each reading costs the calling process a few microseconds."""
 
 import time
+from collections.abc import Callable
 
 from ..system.world import EPOCH_S, Running, caller
 
 __all__ = [
+    "cpu_clock_of_this_thread",
     "elapsed_ns",
     "format_local_time",
     "monotonic",
@@ -28,6 +30,10 @@ def monotonic_ns() -> int:
 
 elapsed_ns = monotonic_ns
 thread_cpu_time = monotonic
+
+
+def cpu_clock_of_this_thread() -> Callable[[], float]:
+    return thread_cpu_time
 
 
 def unix_time() -> float:

@@ -3,7 +3,7 @@
 from collections import deque
 from collections.abc import Callable
 from contextlib import suppress
-from threading import Lock
+from threading import Lock, Thread
 from typing import Any
 
 import trio
@@ -11,7 +11,32 @@ import trio
 from ......node.platforms.threads import Report
 from ..system.world import caller
 
-__all__ = ["Lock", "Pool", "call_with_heartbeat", "run_in_thread"]
+__all__ = [
+    "Lock",
+    "Pool",
+    "call_with_heartbeat",
+    "current_id",
+    "is_main_thread",
+    "run_in_thread",
+    "start",
+]
+
+
+def current_id() -> int:
+    return caller().pid
+
+
+def is_main_thread() -> bool:
+    """Return False, so that nodes don't install handlers for real signals."""
+    return False
+
+
+def start(function: Callable[[], object], name: str, *, is_daemon: bool = True) -> Thread:
+    """Return a thread that never runs, because an endless function can't be made an event.
+
+    A node starts only the watchdog of extensions like this, so their time limit isn't enforced.
+    """
+    return Thread(name=name)
 
 
 def _run_as_thread(job: Callable[[], Any]) -> Any:

@@ -72,7 +72,7 @@ class File:
 
 
 class Reader(io.BytesIO):
-    """The result of `open(path, "rb")`."""
+    """The result of `open_for_reading`."""
 
     def __init__(self, file: File) -> None:
         super().__init__(bytes(file.inode.data))
@@ -93,7 +93,7 @@ class Watcher(Protocol):
     def on_file_change(self, file: "Pollable") -> None:
         """Take note that a file may have new events."""
 
-    def forget(self, file: "Pollable") -> None:
+    def on_file_close(self, file: "Pollable") -> None:
         """Stop watching a file that is being closed."""
 
 
@@ -125,59 +125,9 @@ class Pollable:
     def close(self) -> None:
         if self.descriptor >= 0:
             for watcher in list(self.watchers):
-                watcher.forget(self)
+                watcher.on_file_close(self)
             del self.process.files[self.descriptor]
             self.descriptor = -1
-
-
-class Epoll(Pollable):
-    """A level-triggered `select.epoll`."""
-
-    def __init__(self) -> None:
-        super().__init__(caller())
-        self._masks: dict[int, int] = {}
-        #: The files that may have events, by descriptor.
-        self._candidates: dict[int, Pollable] = {}
-
-    def register(self, descriptor: int, mask: int) -> None:
-        if descriptor in self._masks:
-            raise os_error(errno.EEXIST)
-        self.process.file(descriptor).watchers.append(self)
-        self._masks[descriptor] = 0
-        self.modify(descriptor, mask)
-
-    def modify(self, descriptor: int, mask: int) -> None:
-        if descriptor not in self._masks:
-            raise os_error(errno.ENOENT)
-        self._masks[descriptor] = mask | BROKEN
-        self.on_file_change(self.process.file(descriptor))
-
-    def unregister(self, descriptor: int) -> None:
-        if descriptor not in self._masks:
-            raise os_error(errno.ENOENT)
-        self.forget(self.process.file(descriptor))
-
-    def on_file_change(self, file: Pollable) -> None:
-        self._candidates[file.descriptor] = file
-        self.notify()
-
-    def forget(self, file: Pollable) -> None:
-        del self._masks[file.descriptor]
-        self._candidates.pop(file.descriptor, None)
-        file.watchers.remove(self)
-
-    def poll(self, timeout_s: float = 0) -> list[tuple[int, int]]:
-        """Return the pending events without blocking; the server then waits in trio instead."""
-        found = []
-        for descriptor, file in list(self._candidates.items()):
-            if mask := file.events() & self._masks[descriptor]:
-                found.append((descriptor, mask))
-            else:
-                del self._candidates[descriptor]
-        return found
-
-    def events(self) -> int:
-        return READABLE if self._candidates and self.poll() else 0
 
 
 class Pipe(Pollable):

@@ -21,15 +21,14 @@ Address = tuple[str, int]
 class Socket(Pollable):
     """A non-blocking IPv4 socket, with the methods of `socket.socket` that the server uses."""
 
-    type, proto = socket.SOCK_STREAM, 0
+    family, type, proto = socket.AF_INET, socket.SOCK_STREAM, 0
 
-    def __init__(self, process: Process, family: int = socket.AF_INET) -> None:
+    def __init__(self, process: Process) -> None:
         super().__init__(process)
-        self.family = socket.AddressFamily(family)
         self._world, self._host = process.world, process.host
         self._boot_count = process.host.boot_count
         self._ip, self._port = process.host.ip, 0
-        self._remote: Address = ("", 0)
+        self.remote: Address = ("", 0)
         self._peer: Socket | None = None
         #: The connections that wait for `accept`; None unless the socket is listening.
         self._backlog: deque[Socket] | None = None
@@ -70,14 +69,14 @@ class Socket(Pollable):
     def getpeername(self) -> Address:
         if self.failure or not self.is_established:
             raise os_error(errno.ENOTCONN)
-        return self._remote
+        return self.remote
 
     def _latency(self) -> float:
-        return self._world.latency(self._ip, self._remote[0])
+        return self._world.latency(self._ip, self.remote[0])
 
     def _rules(self) -> tuple[Rule | None, Rule | None]:
         """Return the firewall rules for the way to the peer, and for the way back."""
-        ours, theirs, rules = self._ip, self._remote[0], self._world.rules
+        ours, theirs, rules = self._ip, self.remote[0], self._world.rules
         target = self._world.hosts.get(theirs)
         if target is None or not target.is_on:
             return "drop", "drop"
@@ -90,27 +89,22 @@ class Socket(Pollable):
 
     # --- opening and closing ----------------------------------------------------------------------
 
-    def bind(self, address: Address) -> None:
-        if self.family != socket.AF_INET:
-            raise os_error(errno.EAFNOSUPPORT)
-        self._port = address[1]
-
-    def listen(self, backlog: int) -> None:
+    def listen(self, port: int) -> None:
+        self._port = port
         if self._port in self._host.listeners:
             raise os_error(errno.EADDRINUSE)
         self._host.listeners[self._port], self._backlog = self, deque()
 
-    def _accept(self) -> tuple[int, Address]:
+    def accept(self) -> "Socket":
         if not self._backlog:
             raise os_error(errno.EAGAIN)
-        accepted = self._backlog.popleft()
-        return accepted.descriptor, accepted._remote
+        return self._backlog.popleft()
 
     def start_connecting(self, address: Address) -> None:
         """Send a SYN. The socket becomes writable when the connection is established or fails."""
         self._host.last_port += 1
         self._port = self._host.last_port
-        self._remote = self._ip if address[0].startswith("127.") else address[0], address[1]
+        self.remote = self._ip if address[0].startswith("127.") else address[0], address[1]
         self._world.at(self.process.now() + self._latency(), self._on_syn, _SYN_PAUSES_S[0])
 
     def _on_syn(self, pause_s: float) -> None:
@@ -125,13 +119,13 @@ class Socket(Pollable):
             else:
                 world.at(world.now + pause_s, self._on_syn, pause_s * 2)
             return
-        answered_at = world.now + world.latency(self._remote[0], self._ip)
-        listener = None if there else world.hosts[self._remote[0]].listeners.get(self._remote[1])
+        answered_at = world.now + world.latency(self.remote[0], self._ip)
+        listener = None if there else world.hosts[self.remote[0]].listeners.get(self.remote[1])
         if listener is None:
             world.at(answered_at, self._fail, errno.ECONNREFUSED)
             return
         peer = self._peer = Socket(listener.process)
-        peer._port, peer._remote, peer._peer = listener._port, self.getsockname(), self
+        peer._port, peer.remote, peer._peer = listener._port, self.getsockname(), self
         peer.is_established = True
         listener._backlog.append(peer)
         listener.notify()

@@ -8,8 +8,7 @@ order. Here, a killed process is never stepped again.
 import contextvars
 import errno
 import socket
-from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Awaitable, Callable
 from importlib import import_module
 from types import SimpleNamespace
 from typing import Any, Final
@@ -18,7 +17,7 @@ import trio
 
 from .files import READABLE, WRITABLE, Pollable
 from .tcp import Address, Socket
-from .world import Host, Killed, Process, caller, os_error
+from .world import Host, Process, caller, os_error
 
 _run: Final[Any] = import_module("trio._core._run")
 #: The exit code after an uncaught exception (EX_SOFTWARE).
@@ -191,23 +190,14 @@ class _TrioSocket(_SocketType):  # type: ignore[misc]
         return await self._when_ready(trio.lowlevel.wait_writable, self._inner.send, data)
 
     async def accept(self) -> tuple["_TrioSocket", Address]:
-        accepted, address = await self._when_ready(trio.lowlevel.wait_readable, self._inner._accept)
-        return _TrioSocket(caller().file(accepted)), address
+        accepted = await self._when_ready(trio.lowlevel.wait_readable, self._inner.accept)
+        return _TrioSocket(accepted), accepted.remote
 
     async def connect(self, address: Address) -> None:
         self._inner.start_connecting(address)
         await trio.lowlevel.wait_writable(self._inner)
         if self._inner.failure:
             raise os_error(self._inner.failure)
-
-
-@contextmanager
-def _open_signal_receiver(*numbers: int) -> Iterator[trio.MemoryReceiveChannel[int]]:
-    process = caller()
-    if not isinstance(process, TrioProcess):
-        raise Killed
-    process.signals, arrivals = trio.open_memory_channel[int](100)
-    yield arrivals
 
 
 def getaddrinfo(host: str | bytes, port: int | None, *hints: int, **more: int) -> list[Any]:
@@ -225,10 +215,9 @@ async def _resolve(host: str, port: int | None, *hints: int, **more: int) -> lis
 
 
 def patch_trio() -> None:
-    """Make trio's scheduling repeatable, and replace its sockets and signals."""
+    """Make trio's scheduling repeatable, and replace its sockets."""
     streams = import_module("trio._highlevel_open_tcp_stream")
     vars(_run).update(_ALLOW_DETERMINISTIC_SCHEDULING=True)
-    vars(trio).update(open_signal_receiver=_open_signal_receiver)
     vars(trio.socket).update(from_stdlib_socket=_TrioSocket, getaddrinfo=_resolve)
     vars(streams).update(getaddrinfo=_resolve, socket=lambda *_: _TrioSocket(Socket(caller())))
 

@@ -1,0 +1,97 @@
+"""The simulator implements the interface of `node/platforms`, and nothing bypasses it."""
+
+import inspect
+import subprocess
+import sys
+import threading
+from importlib import import_module
+from typing import Any
+
+import pytest
+
+from clustrio.node.platforms import clocks, files, polling, process, sockets, threads
+from clustrio.tools.laboratory.sim.nodes.isolation import IsolatedError, preload, run_isolated
+from clustrio.tools.laboratory.sim.nodes.platforms.switch import (
+    SIMULATED,
+    interface_of,
+    real_modules,
+)
+
+from .conftest import Simulate
+
+
+def _assert_compatible(real: Any, simulated: Any) -> None:
+    """Check that the simulated function accepts the calls that the real one is written for."""
+    try:
+        parameters = inspect.signature(real).parameters.values()
+    except ValueError:  # Some C functions have no signature.
+        return
+    signature = inspect.signature(simulated)
+    positional = [each for each in parameters if each.kind <= each.POSITIONAL_OR_KEYWORD]
+    required = [each for each in positional if each.default is each.empty]
+    # The options of C functions, such as `dir_fd`, aren't portable, so callers don't use them.
+    keywords = [] if inspect.isbuiltin(real) else parameters
+    options = {each.name: None for each in keywords if each.kind is each.KEYWORD_ONLY}
+    signature.bind(*required, **options)
+    signature.bind(*positional, **options)
+
+
+@pytest.mark.parametrize("module_name", SIMULATED)
+def test_simulated_names_match_the_real_ones(module_name: str) -> None:
+    real, simulated = import_module(module_name), SIMULATED[module_name]
+    assert set(simulated.__all__) <= set(interface_of(real))
+    for name in set(simulated.__all__) - {"Socket"}:  # Callers never construct sockets.
+        _assert_compatible(getattr(real, name), getattr(simulated, name))
+
+
+def test_simulated_classes_have_the_methods_of_the_real_ones() -> None:
+    for module, real, name in (
+        (polling, polling.PortablePoller, "Poller"),
+        (threads, threads.Pool, "Pool"),
+    ):
+        simulated = getattr(SIMULATED[module.__name__], name)
+        for method, function in inspect.getmembers(real, inspect.isfunction):
+            if not method.startswith("_"):
+                _assert_compatible(function, getattr(simulated, method))
+
+
+@pytest.mark.slow
+def test_the_runtime_calls_platform_functions_through_their_modules() -> None:
+    preload()
+    interface = [getattr(each, name) for each in real_modules() for name in interface_of(each)]
+    # These types appear in annotations.
+    replaced = {id(each) for each in interface if each not in (sockets.Socket, process.CpuUse)}
+    bypasses = [
+        f"{module_name}.{name}"
+        for module_name, module in sys.modules.items()
+        if module_name.startswith("clustrio.node.runtime.")
+        for name, value in vars(module).items()
+        if id(value) in replaced
+    ]
+    assert bypasses == []
+
+
+@pytest.mark.slow
+def test_a_function_that_is_not_simulated_fails_only_in_the_simulation() -> None:
+    with pytest.raises(IsolatedError, match=r"files\.enter_directory isn't simulated: add it to"):
+        run_isolated(lambda: files.enter_directory("."))
+    assert clocks.monotonic() > 0
+
+
+def test_a_built_in_module_starts_no_real_thread(simulate: Simulate) -> None:
+    before = threading.active_count()
+    node = simulate(shards=1, replicas=0).owner("key")
+    node.call("JSON.SET", "key", "$", "[1]")
+    assert node.call("JSON.GET", "key") == b"[1]"
+    assert threading.active_count() == before
+
+
+@pytest.mark.slow
+def test_the_simulator_does_not_load_a_module_that_makes_forking_unsafe_on_macos() -> None:
+    program = f"""if True:
+        import sys
+        from {preload.__module__} import preload
+        preload()
+        assert "setproctitle" not in sys.modules
+    """
+    subprocess.run([sys.executable, "-c", program], check=True)

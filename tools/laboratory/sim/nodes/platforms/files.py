@@ -1,0 +1,149 @@
+"""Files on the simulated disk of the calling process's host."""
+
+import os
+from typing import BinaryIO
+
+from ......node.platforms.files import (
+    StrPath,
+    is_file_name,
+    is_windows_file_name,
+    read_bytes,
+    read_text,
+    sync_directory,
+    write_bytes,
+)
+from ..system.disk import DATA_DIRECTORY, Directory, Disk, Inode, absolute
+from ..system.files import File, Reader
+from ..system.world import caller
+
+__all__ = [
+    "absolute_path",
+    "close",
+    "duplicate",
+    "exists",
+    "is_file_name",
+    "is_windows_file_name",
+    "link",
+    "list_directory",
+    "make_directory",
+    "open_descriptor",
+    "open_for_reading",
+    "read",
+    "read_at",
+    "read_bytes",
+    "read_text",
+    "replace",
+    "size_of",
+    "size_of_open",
+    "sync",
+    "sync_directory",
+    "truncate",
+    "try_lock",
+    "unlink",
+    "working_directory",
+    "write",
+    "write_at",
+    "write_bytes",
+]
+
+
+def _disk() -> Disk:
+    return caller().host.disk
+
+
+def _file(descriptor: int) -> File:
+    file: File = caller().file(descriptor)
+    return file
+
+
+def _size(target: Inode | Directory) -> int:
+    return len(target.data) if isinstance(target, Inode) else 0
+
+
+# --- open files ----------------------------------------------------------------------------------
+
+
+def open_descriptor(path: StrPath, flags: int, mode: int = 0o644) -> int:
+    return File.open(os.fspath(path), flags).descriptor
+
+
+def open_for_reading(path: StrPath) -> BinaryIO:
+    return Reader(File.open(os.fspath(path), os.O_RDONLY))
+
+
+def duplicate(descriptor: int) -> int:
+    file = _file(descriptor)
+    return File(file.target, file.flags).descriptor
+
+
+def close(descriptor: int) -> None:
+    _file(descriptor).close()
+
+
+def read(descriptor: int, size: int) -> bytes:
+    return _file(descriptor).read(size)
+
+
+def read_at(descriptor: int, size: int, offset: int) -> bytes:
+    return _file(descriptor).pread(size, offset)
+
+
+def write(descriptor: int, data: bytes) -> int:
+    return _file(descriptor).write(data)
+
+
+def write_at(descriptor: int, data: bytes, offset: int) -> int:
+    return _file(descriptor).pwrite(data, offset)
+
+
+def truncate(descriptor: int, size: int) -> None:
+    _file(descriptor).truncate(size)
+
+
+def sync(descriptor: int) -> None:
+    _file(descriptor).sync()
+
+
+def size_of_open(descriptor: int) -> int:
+    return _size(_file(descriptor).target)
+
+
+def try_lock(descriptor: int) -> None:
+    """Succeed, because each host runs one process at a time."""
+
+
+# --- names ---------------------------------------------------------------------------------------
+
+absolute_path = absolute
+
+
+def working_directory() -> str:
+    return DATA_DIRECTORY
+
+
+def exists(path: StrPath) -> bool:
+    return _disk().lookup(os.fspath(path)) is not None
+
+
+def size_of(path: StrPath) -> int:
+    return _size(_disk().find(os.fspath(path)))
+
+
+def list_directory(path: str = ".") -> list[str]:
+    return _disk().names_in(path)
+
+
+def make_directory(path: str, mode: int = 0o777) -> None:
+    _disk().link(path, Directory())
+
+
+def link(old: str, new: str) -> None:
+    _disk().link(new, _disk().find(old))
+
+
+def replace(old: str, new: str) -> None:
+    _disk().rename(old, new)
+
+
+def unlink(path: str) -> None:
+    _disk().unlink(path)

@@ -1,0 +1,66 @@
+"""A level-triggered poller for simulated sockets."""
+
+import errno
+
+import trio
+
+from ..system.files import BROKEN, READABLE, WRITABLE, Pollable
+from ..system.world import caller, os_error
+
+__all__ = ["Poller"]
+
+
+class Poller(Pollable):
+    """Behaves like epoll, so the poller is itself a file that trio can wait for."""
+
+    #: Makes the compiled core call `poll` instead of the real `epoll_wait`.
+    epoll = -1
+
+    def __init__(self) -> None:
+        super().__init__(caller())
+        self._masks: dict[int, int] = {}
+        #: The files that may have events, by descriptor.
+        self._candidates: dict[int, Pollable] = {}
+
+    def watch(self, descriptor: int, *, writable: bool) -> None:
+        if descriptor in self._masks:
+            raise os_error(errno.EEXIST)
+        self.process.file(descriptor).watchers.append(self)
+        self._masks[descriptor] = 0
+        self.change(descriptor, writable=writable)
+
+    def change(self, descriptor: int, *, writable: bool, readable: bool = True) -> None:
+        if descriptor not in self._masks:
+            raise os_error(errno.ENOENT)
+        self._masks[descriptor] = BROKEN | readable * READABLE | writable * WRITABLE
+        self.on_file_change(self.process.file(descriptor))
+
+    def forget(self, descriptor: int, /) -> None:
+        if descriptor not in self._masks:
+            raise os_error(errno.ENOENT)
+        self.on_file_close(self.process.file(descriptor))
+
+    def on_file_change(self, file: Pollable) -> None:
+        self._candidates[file.descriptor] = file
+        self.notify()
+
+    def on_file_close(self, file: Pollable) -> None:
+        del self._masks[file.descriptor]
+        self._candidates.pop(file.descriptor, None)
+        file.watchers.remove(self)
+
+    def poll(self, timeout_s: float) -> list[tuple[int, int]]:
+        """Return the pending events without blocking; the server then calls `wait` instead."""
+        found = []
+        for descriptor, file in list(self._candidates.items()):
+            if mask := file.events() & self._masks[descriptor]:
+                found.append((descriptor, mask))
+            else:
+                del self._candidates[descriptor]
+        return found
+
+    def events(self) -> int:
+        return READABLE if self._candidates and self.poll(0) else 0
+
+    async def wait(self) -> None:
+        await trio.lowlevel.wait_readable(self.descriptor)

@@ -1,0 +1,77 @@
+"""Simulated TCP sockets and DNS. There are no Unix sockets, IPv6 or blocking sockets."""
+
+import errno
+
+from ......node.platforms.sockets import (
+    connect,
+    is_absent_address,
+    is_plain,
+    resolve,
+    set_no_delay,
+    tune,
+)
+from ..system.files import Pipe, PipeWriter
+from ..system.tcp import Socket
+from ..system.trio_process import getaddrinfo
+from ..system.world import caller, os_error
+from .files import close, read, write
+
+__all__ = [
+    "Socket",
+    "accept",
+    "close",
+    # This function and `resolve` use trio's sockets, which `patch_trio` replaces.
+    "connect",
+    "host_name",
+    "is_absent_address",
+    # This is always false, so the compiled core never calls the real `recv` or `send`.
+    "is_plain",
+    "is_unix",
+    "listen_tcp",
+    "notify_systemd",
+    "open_wakeup",
+    "raise_descriptor_limit",
+    "read",
+    "resolve",
+    "set_no_delay",
+    "tune",
+    "write",
+]
+
+
+def listen_tcp(host: str, port: int, backlog: int) -> Socket:
+    if ":" in host:
+        raise os_error(errno.EAFNOSUPPORT)
+    getaddrinfo(host, port)
+    listener = Socket(caller())
+    try:
+        listener.listen(port)
+    except OSError:
+        listener.close()
+        raise
+    return listener
+
+
+def accept(listener: Socket, family: int) -> Socket:
+    return listener.accept()
+
+
+def is_unix(connection: Socket) -> bool:
+    return False
+
+
+def open_wakeup() -> tuple[int, int]:
+    pipe = Pipe(caller())
+    return pipe.descriptor, PipeWriter(pipe).descriptor
+
+
+def raise_descriptor_limit(wanted: int) -> int:
+    return wanted
+
+
+def host_name() -> str:
+    return caller().host.name
+
+
+def notify_systemd(state: str) -> None:
+    pass
