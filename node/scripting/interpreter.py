@@ -101,7 +101,7 @@ class Interpreter(LuaState):
             self._hold,
             self._run_held,
         ) = self._lua.execute(
-            b"".join(map(lua_source, ("sandbox", "replies", "calls"))),
+            b"".join(map(lua_source, ("sandbox", "portability", "replies", "calls"))),
             native_call or self._calls.call,
             partial(Interpreter._service, proxy),
             running.serve_others_if_due,

@@ -1,7 +1,8 @@
 -- The sandbox, which defines what scripts can access.
 --
 -- This file runs once, before any script, with access to all of Lua's libraries. Scripts only see
--- what it exposes. `replies.lua` and `calls.lua` are appended to the same chunk and use its locals.
+-- what it exposes. `portability.lua`, `replies.lua` and `calls.lua` are appended to the same chunk
+-- and use its locals.
 --
 -- * The sandbox's tables are empty proxies, so assignments can't reach the underlying tables.
 -- * Every function that could bypass a metatable is replaced.

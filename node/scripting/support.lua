@@ -11,13 +11,14 @@
 
 local behind = ...
 local type, tostring, tonumber, error, rawget = type, tostring, tonumber, error, rawget
-local getinfo, format = debug.getinfo, string.format
+local getinfo, format, byte = debug.getinfo, string.format, string.byte
 local floor, ceil, frexp, ldexp = math.floor, math.ceil, math.frexp, math.ldexp
 local OWN = getinfo(1, 'S').source
 local TWO_32, HUGE = 2^32, math.huge
+local function has_sign(number) return byte(format('%g', number)) == 45 end
 -- The sign of 0/0 depends on the platform.
 local NAN = 0/0
-if format('%g', NAN) == '-nan' then NAN = -NAN end
+if has_sign(NAN) then NAN = -NAN end
 local tools = {behind = behind, SLOTS_MAX = 8000}
 
 -- Return the stack level of the library's caller, which is the first frame outside the libraries.
@@ -91,7 +92,7 @@ local function bits_of(number, fraction_bits, exponent_bits)
     local exponent_max = 2^exponent_bits - 1
     local sign, exponent, fraction = 0, 0, 0
     if number ~= number then
-        sign = format('%g', number) == '-nan' and 1 or 0
+        sign = has_sign(number) and 1 or 0
         exponent, fraction = exponent_max, 2^(fraction_bits - 1)
     else
         if number < 0 or (number == 0 and 1 / number < 0) then sign, number = 1, -number end
