@@ -2,13 +2,14 @@
 
 Without a C compiler, installation still succeeds and the pure-Python core is used.
 `CLUSTRIO_PURE=1` skips the compiled core, and `CLUSTRIO_PURE=0` makes a compilation failure an
-error.
+error. The core needs GCC or Clang, so its Windows wheel is cross-compiled; see tools/dev/release.
 """
 
-import fcntl
 import gc
 import os
 import runpy
+import sys
+import sysconfig
 
 from setuptools import Extension, find_packages, setup
 from setuptools.command.build_ext import build_ext
@@ -16,6 +17,12 @@ from setuptools.command.build_ext import build_ext
 PRODUCTS = find_packages(exclude=["tests*", "tools.dev*"])
 SOURCES = runpy.run_path("node/core/sources.py")
 PURE = os.environ.get("CLUSTRIO_PURE")
+# The core uses extensions of C that MSVC doesn't have, and free-threaded Python has no limited API.
+CAN_COMPILE = sys.platform != "win32" and not sysconfig.get_config_var("Py_GIL_DISABLED")
+if PURE == "0" and not CAN_COMPILE:
+    raise SystemExit(
+        "the core can't be compiled on Windows or for free-threaded Python: unset CLUSTRIO_PURE"
+    )
 # These flags override CFLAGS. Debugging information would double the time to compile.
 OPTIMIZATION = os.environ.get("CLUSTRIO_OPTIMIZATION", "-O2 -g0")
 CORE = Extension(
@@ -38,21 +45,28 @@ def translate_commands():
     """Translate the core's commands to Cython. See `node/core/translation.py`."""
     text = SOURCES["translate"]() + f'SOURCE_DIGEST = "{SOURCES["source_digest"]()}"\n'
     target = SOURCES["TRANSLATED"]
-    if not target.exists() or target.read_text() != text:
-        target.write_text(text)
+    if not target.exists() or target.read_text(encoding="utf-8") != text:
+        target.write_text(text, encoding="utf-8")
 
 
 class BuildCore(build_ext):
     """A build_ext that serializes concurrent builds and replaces the old core atomically."""
 
     def run(self):
-        with open(__file__) as source:
+        import fcntl
+
+        with open(__file__, "rb") as source:
             fcntl.flock(source, fcntl.LOCK_EX)
             translate_commands()
             # Cython would otherwise spend a third of its time in garbage collection, and free
             # almost nothing.
             gc.disable()
             super().run()
+
+    def get_ext_filename(self, name):
+        """Return the core's file name, which is different when cross-compiling for Windows."""
+        filename = super().get_ext_filename(name)
+        return filename.replace(".abi3.so", ".pyd") if self.plat_name == "win-amd64" else filename
 
     def copy_file(self, infile, outfile, *arguments, **options):
         """Copy a file atomically, so that a starting server never loads a partial file."""
@@ -61,6 +75,12 @@ class BuildCore(build_ext):
         return copied
 
 
+CORE_SETTINGS = {
+    "ext_modules": [CORE],
+    "cmdclass": {"build_ext": BuildCore},
+    "options": {"bdist_wheel": {"py_limited_api": "cp311"}},
+}
+
 setup(
     # Exclude this script from the package, even though it is in the package directory.
     script_name="setup.py",
@@ -68,7 +88,5 @@ setup(
         "clustrio",
         *(f"clustrio.{name}" for name in PRODUCTS),
     ],
-    ext_modules=[] if PURE == "1" else [CORE],
-    cmdclass={"build_ext": BuildCore},
-    options={"bdist_wheel": {"py_limited_api": "cp311"}},
+    **(CORE_SETTINGS if CAN_COMPILE and PURE != "1" else {}),
 )

@@ -13,7 +13,7 @@ import pytest
 
 ROOT = Path(__file__).resolve().parents[1]
 #: Files of these kinds stay behind when Clustrio is installed: documentation and source code.
-NOT_INSTALLED = {".md", ".png", ".pxi", ".pyx", ".svg", ".txt"}
+NOT_INSTALLED = {".h", ".md", ".png", ".pxi", ".pyx", ".svg", ".txt"}
 #: Made by setuptools.
 MADE = {"PKG-INFO", "setup.cfg"}
 _USE = """

@@ -16,6 +16,7 @@ from typing import Final
 
 DIRECTORY: Final = Path(__file__).parent
 MAIN: Final = DIRECTORY / "compiled.pyx"
+HEADER: Final = DIRECTORY / "system.h"
 #: The output of `translation.py`.
 TRANSLATED: Final = DIRECTORY / "commands.pxi"
 #: Modules whose classes are translated.
@@ -39,6 +40,12 @@ _COMMENTS: Final = re.compile(
     """,
     re.MULTILINE | re.VERBOSE,
 )
+_C_COMMENTS: Final = re.compile(r"/\*.*?\*/", re.DOTALL)
+
+
+def _read(path: Path) -> str:
+    """Return a file's text, regardless of its line endings and of the system's encoding."""
+    return path.read_text(encoding="utf-8")
 
 
 def command_files() -> list[Path]:
@@ -49,8 +56,8 @@ def command_files() -> list[Path]:
 def translate() -> str:
     """Return the Cython translation of the commands and classes that both cores share."""
     translation = runpy.run_path(str(_TRANSLATOR))
-    text: str = translation["translated"]({path.stem: path.read_text() for path in command_files()})
-    return text + "".join(translation["translated_classes"](path.read_text()) for path in SHARED)
+    text: str = translation["translated"]({path.stem: _read(path) for path in command_files()})
+    return text + "".join(translation["translated_classes"](_read(path)) for path in SHARED)
 
 
 def without_comments(text: str) -> str:
@@ -62,14 +69,15 @@ def without_comments(text: str) -> str:
 def source_digest() -> str:
     """Return a digest of the code that is compiled into the core."""
     written = [MAIN, *sorted(set(DIRECTORY.rglob("*.pxi")) - {TRANSLATED})]
-    inputs = (Path(__file__), _TRANSLATOR, *written, *SHARED, *command_files())
+    inputs = (Path(__file__), _TRANSLATOR, HEADER, *written, *SHARED, *command_files())
     key = sha256(b"".join(path.read_bytes() for path in inputs)).hexdigest()
     with suppress(OSError):
-        cached_key, _, digest = _CACHE.read_text().partition(" ")
+        cached_key, _, digest = _read(_CACHE).partition(" ")
         if cached_key == key and len(digest) == len(key):
             return digest
-    texts = [*(path.read_text() for path in written), translate()]
-    digest = sha256("\n".join(map(without_comments, texts)).encode()).hexdigest()
+    texts = [*map(without_comments, [*map(_read, written), translate()])]
+    texts += _C_COMMENTS.sub("", _read(HEADER)).split()
+    digest = sha256("\n".join(texts).encode()).hexdigest()
     with suppress(OSError):  # In a read-only checkout, imports are only slower.
-        _CACHE.write_text(f"{key} {digest}")
+        _CACHE.write_text(f"{key} {digest}", encoding="utf-8")
     return digest

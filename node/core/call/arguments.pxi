@@ -124,7 +124,7 @@ cdef class Words:
 
     cdef int64_t time_us(self) except? -1:
         if self.store.clock.is_of_system and not self.store.clock.is_embedded:
-            return now_ns(CLOCK_REALTIME) // 1000 + self.store.clock.ahead_ms * 1000
+            return unix_time_ns() // 1000 + self.store.clock.ahead_ms * 1000
         return self.store.clock.unix_time_us()
 
     cdef inline int choose(self, int index) except -1:

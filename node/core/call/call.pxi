@@ -246,7 +246,8 @@ cdef class Call(Words):
         if opened.is_hidden:
             self._uncover(opened)
         if opened.place.entry != NULL:
-            end_ms, use = end_ms_of(opened.place.entry), opened.place.entry.use >> 8 << 8
+            end_ms = end_ms_of(opened.place.entry)
+            use = opened.place.entry.use >> 8 << 8
         elif self.is_observed and self.store.effects.wants_misses:
             self.store._on_event(object_of(&opened.key), "n", b"new")
         self._write_string(text, end_ms, kind, size)

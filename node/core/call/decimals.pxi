@@ -1,7 +1,6 @@
 """Parse and format floating-point numbers, and add them as INCRBYFLOAT does."""
 
 from libc.math cimport INFINITY, copysign, fabs, floor, frexp
-from libc.stdio cimport snprintf
 
 from ..values.numbers import parse_float
 
@@ -14,11 +13,8 @@ cdef extern from "Python.h":
         double value, char format, int precision, int flags, int *kind) except NULL
     void PyMem_Free(void *at)
 
-cdef extern from "<float.h>":
-    int LDBL_MANT_DIG
-
-cdef extern from "<stdlib.h>":
-    long double strtold(const char *text, char **end)
+cdef extern from "system.h":
+    int format_sum(char *text, size_t size, const char *one, const char *other)
 
 cdef enum:
     DECIMAL_MAX = 32
@@ -240,7 +236,8 @@ cdef int add_decimals(Word *number, Word *more, char *text) noexcept:
     """Format a sum as Redis does on x86-64. Return its length, or 0 if Python must do it."""
     cdef char one[DECIMAL_MAX]
     cdef char other[DECIMAL_MAX]
-    if LDBL_MANT_DIG != 64 or not copy_decimal(number, one) or not copy_decimal(more, other):
+    cdef int size
+    if not copy_decimal(number, one) or not copy_decimal(more, other):
         return 0
-    return trimmed_size(text, snprintf(
-        text, SUM_MAX, b"%.17Lf", strtold(one, NULL) + strtold(other, NULL)))
+    size = format_sum(text, SUM_MAX, one, other)
+    return trimmed_size(text, size) if size else 0

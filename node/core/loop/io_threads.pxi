@@ -16,7 +16,7 @@ cdef enum:
     # The number of sockets that justifies waking another thread.
     SHARE_MIN = 4
 
-cdef extern from "<pthread.h>" nogil:
+cdef extern from "system.h" nogil:
     ctypedef struct pthread_t:
         pass
     ctypedef struct pthread_mutex_t:
@@ -78,7 +78,7 @@ cdef void transfer(Turn *turn, Worker *worker) noexcept nogil:
         each = &turn.sent[index]
         if share_of(each, turn) != worker.number or each.done < 0:
             continue
-        each.done = max(0, send(each.descriptor, each.at, each.size, 0))
+        each.done = max(0, socket_send(each.descriptor, each.at, each.size))
         worker.writes += 1
         if <size_t>each.done < each.size:
             for later in range(index + 1, turn.sent_count):
@@ -87,9 +87,9 @@ cdef void transfer(Turn *turn, Worker *worker) noexcept nogil:
     for index in range(turn.received_count):
         each = &turn.received[index]
         if share_of(each, turn) == worker.number:
-            each.done = recv(each.descriptor, each.at, each.size, 0)
+            each.done = socket_receive(each.descriptor, each.at, each.size)
             worker.reads += 1
-            if each.done < 0 and errno != EAGAIN and errno != EINTR:
+            if each.done < 0 and not would_block():
                 each.done = 0
 
 

@@ -6,8 +6,7 @@ sends the replies. `README.md` traces a request, and `loop.py` documents the int
 
 from cpython.exc cimport PyErr_CheckSignals, PyErr_SetFromErrno
 from cpython.list cimport PyList_GetItem
-from libc.errno cimport EAGAIN, EINTR, errno
-from posix.time cimport CLOCK_MONOTONIC, CLOCK_REALTIME, clock_gettime, timespec
+from libc.errno cimport EINTR, errno
 
 cdef enum:
     READ_BYTES = 65536
@@ -35,29 +34,19 @@ cdef enum:
     # How long to busy-poll for the acknowledgment of a lone write, if the last one was this fast.
     LONE_WRITE_NS = 300000
 
-cdef extern from *:
-    """
-    #ifdef __linux__
-    #include <sys/epoll.h>
-    #else  /* Python waits, and only the type is needed. */
-    #include <stdint.h>
-    struct epoll_event { uint32_t events; union { int fd; } data; };
-    #define epoll_wait(poller, events, count, milliseconds) 0
-    #endif
-    """
+cdef extern from "system.h" nogil:
     ctypedef union epoll_data_t:
         int fd
     cdef struct epoll_event:
         uint32_t events
         epoll_data_t data
-    int epoll_wait(int poller, epoll_event *events, int count, int milliseconds) nogil
-
-cdef extern from "<sched.h>" nogil:
+    int epoll_wait(int poller, epoll_event *events, int count, int milliseconds)
     int sched_yield()
-
-cdef extern from "<sys/socket.h>" nogil:
-    ssize_t send(int descriptor, const void *data, size_t size, int flags)
-    ssize_t recv(int descriptor, void *data, size_t size, int flags)
+    ssize_t socket_send(int descriptor, const void *data, size_t size)
+    ssize_t socket_receive(int descriptor, void *data, size_t size)
+    bint would_block()
+    int64_t read_monotonic_ns()
+    int64_t read_unix_ns()
 
 
 cdef object time_source = None
@@ -73,12 +62,21 @@ def use_time_source(source):
     time_source = source
 
 
-cdef int64_t now_ns(int clock=CLOCK_MONOTONIC) noexcept:
-    cdef timespec now
+cdef int64_t now_ns() noexcept:
     if time_source is not None:
-        return time_source(clock == CLOCK_REALTIME)
-    clock_gettime(clock, &now)
-    return <int64_t>now.tv_sec * 1000000000 + now.tv_nsec
+        return time_source(False)
+    return read_monotonic_ns()
+
+
+cdef int64_t unix_time_ns() noexcept:
+    if time_source is not None:
+        return time_source(True)
+    return read_unix_ns()
+
+
+def read_clocks():
+    """Return the monotonic time and the Unix time in nanoseconds, to compare them with Python's."""
+    return now_ns(), unix_time_ns()
 
 
 cdef int64_t count_calls(CommandBase command, int64_t started, int64_t calls) noexcept:
@@ -606,7 +604,7 @@ cdef class Loop(Requests):
         if self.clock.is_embedded:
             self.clock.catch_up()
         else:
-            self.clock.now_ms = now_ns(CLOCK_REALTIME) // 1000000 + self.clock.ahead_ms
+            self.clock.now_ms = unix_time_ns() // 1000000 + self.clock.ahead_ms
         self.clock.monotonic_ms = now_ns() // 1000000
 
     cdef inline void _advance_clock(self, int64_t monotonic_ns) noexcept:
@@ -617,7 +615,7 @@ cdef class Loop(Requests):
                 self.clock.catch_up()
                 self.next_ms_ns = monotonic_ns + 1000000 - monotonic_ns % 1000000
                 return
-            unix_ns = now_ns(CLOCK_REALTIME)
+            unix_ns = unix_time_ns()
             self.clock.now_ms = unix_ns // 1000000 + self.clock.ahead_ms
             self.next_ms_ns = monotonic_ns + 1000000 - unix_ns % 1000000
 
@@ -649,10 +647,10 @@ cdef class Loop(Requests):
 
     cdef bint _read_one(self, SessionBase client) except -1:
         """Read and serve one client. Return False on EOF or an error, for Python to handle."""
-        cdef ssize_t size = recv(client.descriptor, self.arrived, READ_BYTES, 0)
+        cdef ssize_t size = socket_receive(client.descriptor, self.arrived, READ_BYTES)
         cdef const char *at = self.arrived
         if size <= 0:
-            return size < 0 and (errno == EAGAIN or errno == EINTR)
+            return size < 0 and would_block()
         if size == READ_BYTES and not self._parse(&at, at + size):
             # The first request is incomplete, and Python would copy it several times to finish it.
             size += self._read_more(client)
@@ -661,8 +659,8 @@ cdef class Loop(Requests):
 
     cdef size_t _read_more(self, SessionBase client) noexcept:
         """Append to a full read, and return the added size. Errors are left to the next pass."""
-        cdef ssize_t size = recv(
-            client.descriptor, self.arrived + READ_BYTES, LONG_READ_BYTES - READ_BYTES, 0)
+        cdef ssize_t size = socket_receive(
+            client.descriptor, self.arrived + READ_BYTES, LONG_READ_BYTES - READ_BYTES)
         return max(size, 0)
 
     cdef int _serve_one(self, SessionBase client, const char *data, size_t size) except -1:
@@ -869,7 +867,7 @@ cdef class Loop(Requests):
         cdef size_t sent = 0
         # A client with too many held replies is paused, and only Python can resume it.
         if client.is_direct and client.held_reply_bytes <= HELD_REPLY_MAX_BYTES:
-            sent = max(0, send(client.descriptor, reply, size, 0))
+            sent = max(0, socket_send(client.descriptor, reply, size))
             self.writes += 1
             self.output_bytes += sent
             client.sent_bytes += sent

@@ -2,13 +2,12 @@
 
 Scripts use the same command functions as clients. The interpreter comes from the `lupa` package,
 whose extension module exports Lua's C API. These functions are looked up when a Lua state is
-created; if that fails, scripts go through Python instead.
+created. If that fails, as it does with the Windows wheels of `lupa`, scripts go through Python.
 """
 
-cdef extern from "<dlfcn.h>" nogil:
-    void *dlopen(const char *path, int mode)
-    void *dlsym(void *library, const char *name)
-    int RTLD_LAZY
+cdef extern from "system.h":
+    void *find_library(const char *path)
+    void *find_symbol(void *library, const char *name)
 
 cdef struct Lua:
     int (*gettop)(void *) noexcept
@@ -58,7 +57,7 @@ cdef enum:
 
 cdef bint find_lua(bytes path):
     """Look up Lua's C API in an extension module that is already loaded."""
-    cdef void *library = dlopen(path, RTLD_LAZY)
+    cdef void *library = find_library(path)
     cdef void **function = <void **>&lua
     if library == NULL:
         return False
@@ -67,7 +66,7 @@ cdef bint find_lua(bytes path):
                  b"pushlightuserdata", b"pushcclosure", b"createtable", b"setfield", b"rawseti",
                  b"getfield", b"pcall", b"toboolean", b"gc", b"checkstack", b"getallocf",
                  b"setallocf"):
-        function[0] = dlsym(library, b"lua_" + name)
+        function[0] = find_symbol(library, b"lua_" + name)
         if function[0] == NULL:
             return False
         function += 1

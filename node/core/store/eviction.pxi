@@ -266,7 +266,7 @@ cdef class AccessStats(Table):
             if not word:
                 place.slot = (place.slot + 1) % SLOT_COUNT
                 walk = walk_from(&self.slots[place.slot], 0)
-        place.hash, place.index = <uint32_t>(word >> HASH_SHIFT), walk.index - 1
+        place.hash, place.index = <uint32_t>(word >> HASH_SHIFT), walk.index - 1u
 
     cdef void _remember(self, Place *place, uint64_t rank) noexcept:
         """Add a candidate to the pool, which is sorted with the best candidate last."""

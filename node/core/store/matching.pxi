@@ -2,7 +2,7 @@
 
 from ..values.scanning import read_pattern
 
-cdef extern from "<string.h>":
+cdef extern from "system.h":
     void *memmem(const void *text, size_t size, const void *part, size_t part_size)
 
 cdef enum:

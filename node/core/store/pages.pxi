@@ -12,26 +12,22 @@ address range, so chunks don't need a header. Allocations larger than a page use
 do smaller ones if the operating system grants no more pages.
 """
 
-from posix.mman cimport MAP_ANONYMOUS, MAP_FAILED, MAP_PRIVATE, PROT_NONE, PROT_READ, PROT_WRITE
-from posix.mman cimport mmap, mprotect, munmap
-from posix.resource cimport RLIMIT_AS, getrlimit, rlimit
-
 from .store.pages import PageUse
+
+cdef extern from "system.h":
+    size_t system_page_bytes()
+    size_t physical_bytes()
+    size_t address_limit()
+    void *reserve_range(size_t size)
+    void *map_range(size_t size)
+    void unmap_range(void *at, size_t size)
+    bint commit_range(void *at, size_t size)
+    void decommit_range(void *at, size_t size)
+    void discard(void *at, size_t size)
+    void avoid_huge_pages(void *at, size_t size)
 
 cdef extern from *:
     """
-    #include <stdlib.h>
-    #include <sys/mman.h>
-    #include <unistd.h>
-    #ifdef __linux__
-    #define discard(at, size) madvise(at, size, MADV_DONTNEED)
-    #define avoid_huge_pages(at, size) madvise(at, size, MADV_NOHUGEPAGE)
-    #else  /* where that advice frees nothing */
-    #define discard(at, size) \
-        mmap(at, size, PROT_READ | PROT_WRITE, MAP_PRIVATE | MAP_ANONYMOUS | MAP_FIXED, -1, 0)
-    #define avoid_huge_pages(at, size)
-    #endif
-
     static int can_allocate(size_t size) {
         void *volatile at = malloc(size);  /* or the compiler would assume that it succeeds */
         int is_granted = at != NULL;
@@ -66,15 +62,12 @@ cdef extern from *:
     #define quarantined(at, size) (at)
     #endif
     """
-    enum: GUARD_BYTES, MAP_NORESERVE, _SC_PAGESIZE, _SC_PHYS_PAGES
-    void discard(void *at, size_t size)
-    void avoid_huge_pages(void *at, size_t size)
+    enum: GUARD_BYTES
     bint can_allocate(size_t size)
     void forbid(void *at, size_t size)
     void permit(void *at, size_t size)
     size_t permitted(void *at, size_t most)
     void *quarantined(void *at, size_t size)
-    long sysconf(int name)
     int leading_zeros "__builtin_clzll" (uint64_t word)
 
 cdef enum:
@@ -156,29 +149,27 @@ cdef int reserve_addresses() except -1:
 
     Under `ulimit -v`, half of the address space is left for Python.
     """
-    cdef size_t system_page = sysconf(_SC_PAGESIZE), size, count
-    cdef int private = MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE
+    cdef size_t system_page = system_page_bytes(), size, count
     cdef SizeClass *each
-    cdef rlimit limit
-    cdef void *at = MAP_FAILED
+    cdef void *at = NULL
     for size in range(16, PAGE_BYTES + 1, 16):
         each = &SIZE_CLASSES[size_class_index(size)]
         each.bytes, each.fit = size, PAGE_BYTES // size
         each.units = ((each.fit * size - 1 | system_page - 1) + 1) >> UNIT_BITS
-    getrlimit(RLIMIT_AS, &limit)
     # Reserve more than the physical memory: a page may be barely half used, and there may be swap.
-    count = min(4 * system_page * sysconf(_SC_PHYS_PAGES), limit.rlim_cur // 2) >> PAGE_BITS
+    count = min(4 * physical_bytes(), address_limit() // 2) >> PAGE_BITS
     while count:
-        at = mmap(NULL, count << PAGE_BITS, PROT_NONE, private, -1, 0)
-        if at != MAP_FAILED:
+        at = reserve_range(count << PAGE_BITS)
+        if at != NULL:
             break
         count //= 2
-    HEAP.pages = <Page *>mmap(
-        NULL, count * (sizeof(Page) + 1), PROT_READ | PROT_WRITE, private, -1, 0)
-    if at == MAP_FAILED or HEAP.pages == MAP_FAILED:
+    # Windows charges for committed memory even if it's never touched, so the pages' descriptors are
+    # committed along with the pages.
+    HEAP.pages = <Page *>reserve_range(count * sizeof(Page))
+    HEAP.flags = <uint8_t *>map_range(count)
+    if at == NULL or HEAP.pages == NULL or HEAP.flags == NULL:
         raise MemoryError("the system grants no addresses for the keys")
     HEAP.base, HEAP.room = <char *>at, count << PAGE_BITS
-    HEAP.flags = <uint8_t *>(HEAP.pages + count)
     # A huge page would stay resident as long as any part of it is used.
     avoid_huge_pages(HEAP.base, HEAP.room)
     return 0
@@ -256,20 +247,20 @@ cdef bint grant_pages(size_t count, size_t reserve) noexcept:
     """Request `count` more pages. Fail unless another `reserve` pages are also available."""
     cdef char *at = HEAP.base + (HEAP.granted << PAGE_BITS)
     if ((HEAP.granted + count + reserve) << PAGE_BITS > HEAP.room
-            or mprotect(at, (count + reserve) << PAGE_BITS, PROT_READ | PROT_WRITE)):
+            or not commit_range(HEAP.pages, (HEAP.granted + count) * sizeof(Page))
+            or not commit_range(at, (count + reserve) << PAGE_BITS)):
         HEAP.is_short = True
         return False
-    mprotect(at + (count << PAGE_BITS), reserve << PAGE_BITS, PROT_NONE)
+    decommit_range(at + (count << PAGE_BITS), reserve << PAGE_BITS)
     forbid(at, count << PAGE_BITS)
     HEAP.granted += count
     return True
 
 
 cpdef bint would_grant(size_t size) noexcept:
-    cdef int private = MAP_PRIVATE | MAP_ANONYMOUS | MAP_NORESERVE
-    cdef void *at = mmap(NULL, size, PROT_READ | PROT_WRITE, private, -1, 0)
-    if at != MAP_FAILED:
-        munmap(at, size)
+    cdef void *at = map_range(size)
+    if at != NULL:
+        unmap_range(at, size)
         return True
     # Use malloc only as a fallback: once glibc has unmapped such a block, it retains more free
     # memory.

@@ -495,7 +495,7 @@ cdef class Table:
                 slot += 1
         place.slot, place.index = number, <uint32_t>self.draw(slot.room)
         while not slot.words[place.index]:
-            place.index = place.index + 1 if place.index + 1 < slot.room else 0
+            place.index = place.index + 1u if place.index + 1 < slot.room else 0
         place.hash = <uint32_t>(slot.words[place.index] >> HASH_SHIFT)
         place.entry = entry_of(slot.words[place.index])
         place.is_expired = False

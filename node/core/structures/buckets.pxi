@@ -320,7 +320,7 @@ cdef class Buckets(Collection):
             self.places, self.bits = places, self.bits + 1
             return 0
         if not self.branch_count & (self.branch_count - 1):  # The array is full.
-            count = max(1, 2 * self.branch_count)
+            count = max(1u, 2u * self.branch_count)
             branches = <Branch *>reallocate(self.branches, count * sizeof(Branch))
             if branches == NULL:
                 raise MemoryError

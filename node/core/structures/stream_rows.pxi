@@ -135,7 +135,7 @@ cdef uint32_t records_below(IdBlock *block, StreamId entry_id, size_t width) noe
 
 cdef char *record_from(Row *row, StreamId entry_id, size_t width) noexcept:
     """Return the first record whose ID is at least `entry_id`, or NULL if there is none."""
-    cdef uint32_t number = max(blocks_until(row, entry_id), 1) - 1
+    cdef uint32_t number = max(blocks_until(row, entry_id), 1u) - 1
     cdef uint32_t index
     if number < row.count:
         index = records_below(block_at(row, number), entry_id, width)
@@ -155,7 +155,7 @@ cdef char *record_of(Row *row, StreamId entry_id, size_t width) noexcept:
 cdef char *insert_record(
         Row *row, StreamId entry_id, size_t width, int64_t *used_bytes) except NULL:
     """Insert a record with a new ID. Its other fields are left uninitialized."""
-    cdef uint32_t number = max(blocks_until(row, entry_id), 1) - 1
+    cdef uint32_t number = max(blocks_until(row, entry_id), 1u) - 1
     cdef uint32_t index, half, room
     cdef IdBlock *block
     cdef IdBlock *other

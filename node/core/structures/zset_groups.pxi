@@ -498,4 +498,4 @@ cdef class BlockList(Collection):
     cdef void _free_number(self, uint32_t number) noexcept:
         self._free_block(&self.blocks[number])
         self.blocks[number].at = <char *>NO_MEMBERS
-        self.blocks[number].next, self.free_number = self.free_number, number + 1
+        self.blocks[number].next, self.free_number = self.free_number, number + 1u

@@ -78,7 +78,7 @@ cdef void add_word(MemberTable *table, uint64_t word) noexcept:
     cdef uint64_t *words = words_in(table)
     cdef uint32_t place = home_in(table.room, word)
     while words[place]:
-        place = place + 1 if place + 1 < table.room else 0
+        place = place + 1u if place + 1 < table.room else 0
     words[place] = word
     table.count += 1
 
@@ -88,7 +88,7 @@ cdef uint64_t *find_word(MemberTable *table, uint64_t word) noexcept:
     cdef uint64_t *words = words_in(table)
     cdef uint32_t place = home_in(table.room, word)
     while words[place] != word:
-        place = place + 1 if place + 1 < table.room else 0
+        place = place + 1u if place + 1 < table.room else 0
     return &words[place]
 
 
@@ -101,7 +101,7 @@ cdef void remove_word(MemberTable *table, uint64_t word) noexcept:
     cdef uint64_t *words = words_in(table)
     cdef uint32_t hole = find_word(table, word) - words, place = hole, home, room = table.room
     while True:
-        place = place + 1 if place + 1 < room else 0
+        place = place + 1u if place + 1 < room else 0
         if not words[place]:
             break
         home = home_in(room, words[place])

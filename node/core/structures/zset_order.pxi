@@ -35,7 +35,7 @@ cdef class ScoreOrder(BlockList):
                 index = index_in(self.blocks[number[0]].at, text, <unsigned char>hash)
                 if index >= 0:
                     return index
-            place = place + 1 if place + 1 < entrance.room else 0
+            place = place + 1u if place + 1 < entrance.room else 0
         return -1
 
     cdef int _put(self, Word *text, double score) except -1:

@@ -218,7 +218,7 @@ cdef class HashValue(Members):
             if last.end_ms <= self.deadlines[below].end_ms:
                 break
             self.deadlines[index] = self.deadlines[below]
-            index, below = below, 2 * below + 1
+            index, below = below, 2u * below + 1u
         self.deadlines[index] = last
 
     cdef bint _find_deadline(self, Deadline *deadline, Member *member) noexcept:

@@ -121,7 +121,7 @@ cdef class Members(Buckets):
     cdef void _borrow(self, const char *text, size_t size) noexcept:
         """Use a packed form in place, without copying it."""
         self.form = text[0] & 3
-        self.only.at, self.only.size = <char *>text + 2, <uint32_t>size - 2
+        self.only.at, self.only.size = <char *>text + 2, <uint32_t>size - 2u
         self.size = self.only.count = <uint8_t>text[1]
         self.is_borrowed = True
 

@@ -48,6 +48,19 @@ def test_a_stale_core_does_not_run(clone: Path, source: str) -> None:
     assert _start(clone) == ("False", True)
 
 
+def test_line_endings_do_not_make_the_core_stale(clone: Path) -> None:
+    for pattern in ("commands/*.py", "core/**/*.p[xy]", "core/**/*.p[xy][ix]", "core/*.h"):
+        for path in (clone / "node").glob(pattern):
+            path.write_text(path.read_text(encoding="utf-8"), encoding="utf-8", newline="\r\n")
+    assert _start(clone) == ("True", False)
+
+
+def test_a_change_to_the_header_makes_the_core_stale(clone: Path) -> None:
+    path = clone / "node/core/system.h"
+    path.write_bytes(path.read_bytes() + b"#define CHANGED\n")
+    assert _start(clone) == ("False", True)
+
+
 def test_a_wheel_needs_no_sources(clone: Path) -> None:
     for path in [*clone.rglob("*.pxi"), *clone.rglob("*.pyx")]:
         path.unlink()

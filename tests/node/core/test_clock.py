@@ -4,8 +4,10 @@ import time
 
 import pytest
 
+from clustrio.node import core
 from clustrio.node.http import requests
 from clustrio.node.http.responses import get_response
+from clustrio.node.platforms import clocks
 from clustrio.node.scripting.running import Running
 
 from ..harness import START_MS, MemoryNode, Word, unobserved_node
@@ -85,6 +87,18 @@ def test_time_stands_still_in_a_script_that_serves_others(node: MemoryNode) -> N
     script = "redis.call(unpack(ARGV)) for i = 1, 5e6 do end return redis.call('GET', 'k')"
     assert node.call("EVAL", script, 0, *_SET) == b"v"
     assert refusals
+
+
+@pytest.mark.skipif(not core.IS_COMPILED, reason="the pure-Python core has no clocks of its own")
+def test_the_compiled_core_reads_the_same_clocks_as_python() -> None:
+    read_clocks = vars(core)["compiled"].read_clocks
+    for _ in range(1000):
+        before = clocks.monotonic_ns(), clocks.unix_time_ns()
+        found = read_clocks()
+        after = clocks.monotonic_ns(), clocks.unix_time_ns()
+        for earliest_ns, found_ns, latest_ns in zip(before, found, after, strict=True):
+            # Python may round differently.
+            assert earliest_ns - 1000 <= found_ns <= latest_ns + 1000
 
 
 def test_a_virtual_clock_is_left_alone() -> None:

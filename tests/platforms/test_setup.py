@@ -1,0 +1,44 @@
+"""setup.py leaves out the compiled core where it can't be built."""
+
+import runpy
+import sys
+import sysconfig
+from importlib import import_module
+from typing import Any
+
+import pytest
+
+from clustrio.tools.dev import ROOT
+
+
+def _settings(monkeypatch: pytest.MonkeyPatch, system: str, *, is_free_threaded: bool) -> Any:
+    """Return the arguments that setup.py passes to setuptools."""
+    settings: dict[str, Any] = {}
+    pytest.importorskip("setuptools.command.build_ext")
+    with monkeypatch.context() as patch:
+        patch.chdir(ROOT)
+        patch.setattr(import_module("setuptools"), "setup", settings.update)
+        patch.setattr(import_module("setuptools"), "find_packages", lambda exclude: [])
+        patch.setitem(sysconfig.get_config_vars(), "Py_GIL_DISABLED", int(is_free_threaded))
+        patch.setitem(sys.modules, "fcntl", None)
+        patch.setattr(sys, "platform", system)
+        runpy.run_path("setup.py")
+    return settings
+
+
+@pytest.mark.parametrize(
+    ("system", "is_free_threaded", "has_core"),
+    [("darwin", False, True), ("win32", False, False), ("linux", True, False)],
+)
+def test_the_core_is_only_built_where_it_can_be(
+    monkeypatch: pytest.MonkeyPatch, system: str, is_free_threaded: bool, has_core: bool
+) -> None:
+    monkeypatch.delenv("CLUSTRIO_PURE", raising=False)
+    settings = _settings(monkeypatch, system, is_free_threaded=is_free_threaded)
+    assert ("ext_modules" in settings) == has_core
+
+
+def test_requiring_the_core_on_windows_is_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("CLUSTRIO_PURE", "0")
+    with pytest.raises(SystemExit, match="can't be compiled on Windows"):
+        _settings(monkeypatch, "win32", is_free_threaded=False)
