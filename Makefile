@@ -32,7 +32,7 @@ RUNTIME := $(VENV)/.runs
 CORE := $(VENV)/.compiled
 FAILED := $(VENV)/.not-compiled
 STAMP := $(VENV)/.installed
-CORE_SOURCES := setup.py node/core/translation.py node/core/loop/frames.py node/core/loop/messages.py $(filter-out node/core/commands.pxi,$(wildcard node/core/*.p?[xi] node/core/*/*.pxi node/commands/*.py))
+CORE_SOURCES := setup.py node/core/system.h node/core/translation.py node/core/loop/frames.py node/core/loop/messages.py $(filter-out node/core/commands.pxi,$(wildcard node/core/*.p?[xi] node/core/*/*.pxi node/commands/*.py))
 # If another process is already compiling the core, this waits for it to finish.
 COMPILE := CLUSTRIO_PURE=0 $(BIN)/python setup.py --quiet build_ext --inplace && touch $(CORE)
 # Compares digests rather than timestamps, so that editing a comment doesn't trigger a build.
@@ -183,12 +183,12 @@ lock: ## update the lock files after changing pyproject.toml (LOCK_ARGUMENTS=--u
 	@$(LOCK) $(LOCKS)/glide.txt --constraints $(LOCKS)/dev.txt --group glide
 	@$(LOCK) $(LOCKS)/uv.txt --group uv
 
-release: install ## build wheels for Linux and macOS into dist/ and test them (needs Linux and gcc)
+release: install ## build wheels for all systems into dist/ and test them (needs Linux and gcc)
 	$(BIN)/python -m clustrio.tests.sanitized
 	$(BIN)/python -m pytest tests/test_wheel.py
 	@$(PIP_LOCKED) $(LOCKS)/release.txt
 	@$(BIN)/python -m clustrio.tools.dev.release
 
 clean: ## remove the virtual environment, caches and build output
-	rm -rf $(VENV) node/core/compiled.c node/core/commands.pxi node/core/*.so build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
+	rm -rf $(VENV) node/core/compiled.c node/core/commands.pxi node/core/*.so node/core/*.pyd build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
 	find . -name __pycache__ -type d -prune -exec rm -rf {} +

@@ -17,7 +17,8 @@ from typing import Final
 
 from ....node.version import __version__
 from .. import ROOT
-from .wheels import build_source, build_wheels, run
+from .building import run
+from .wheels import build_source, build_wheels
 
 PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
 _DIST: Final = ROOT / "dist"
@@ -69,6 +70,8 @@ def main() -> int:
     write_checksums(_DIST)
     for python in interpreters(_WORK):
         subprocess.run([python, _TRIAL, _DIST], check=True)
+    (fallback,) = _DIST.glob("*-none-any.whl")
+    subprocess.run([sys.executable, _TRIAL, fallback], check=True)
     subprocess.run(
         [sys.executable, _TRIAL, source], env={**os.environ, "CLUSTRIO_PURE": "0"}, check=True
     )

@@ -1,24 +1,30 @@
 """`python trial.py PACKAGE` installs Clustrio into a clean environment and runs a smoke test.
 
-PACKAGE is a source distribution, or a directory of wheels from which pip selects one. The script
-only requires Python, so that it can run on every target platform.
+PACKAGE is a source distribution, a wheel, or a directory of wheels from which pip selects one. The
+script only requires Python, so that it can run on every target platform.
 """
 
+import os
 import platform
 import subprocess
 import sys
+import sysconfig
 import tempfile
 import venv
 from pathlib import Path
 
 LOCKS = Path(__file__).resolve().parents[1] / "locks"
+#: Programs on Windows rely on these variables. Without the first, they can't open sockets.
+KEPT_VARIABLES = ("SYSTEMROOT", "SYSTEMDRIVE", "TEMP", "USERNAME")
 USE = """
+import sys
+
 from clustrio import LocalCluster
 
 with LocalCluster(mode="processes") as cluster:
     owner = cluster.primary_of("greeting")
     core = owner.info("server")["clustrio_core"]
-    assert core == "compiled", f"the core is {core}"
+    assert core == sys.argv[1], f"the core is {core}"
     owner.call("SET", "greeting", "hello")
     assert owner.call("WAIT", 1, 30_000) == 1
     cluster.kill(owner)
@@ -29,11 +35,13 @@ with LocalCluster(mode="processes") as cluster:
 
 def main(package: Path) -> None:
     """Install and test a package, raising an exception if anything fails."""
-    with tempfile.TemporaryDirectory() as directory:
+    with tempfile.TemporaryDirectory(ignore_cleanup_errors=True) as directory:
         venv.create(directory, with_pip=True)
-        python = str(Path(directory, "bin", "python"))
+        scripts = sysconfig.get_path("scripts", "venv", {"base": directory})
+        python = str(Path(scripts, "python" + sysconfig.get_config_var("EXE")))
         pip = [python, "-m", "pip", "--quiet", "--disable-pip-version-check", "install"]
-        for name in ("base",) if package.is_dir() else ("base", "build"):
+        is_source = package.name.endswith(".tar.gz")
+        for name in ("base", "build") if is_source else ("base",):
             lock = f"--requirement={LOCKS / name}.txt"
             subprocess.run([*pip, "--require-hashes", "--no-deps", lock], check=True)
         if package.is_dir():
@@ -42,8 +50,10 @@ def main(package: Path) -> None:
             wanted = ["--no-build-isolation", str(package)]
         # Without an index, this fails if the locked packages don't satisfy the requirements.
         subprocess.run([*pip, "--no-index", *wanted], check=True)
-        bare = {"HOME": directory, "PATH": "/usr/bin:/bin"}
-        subprocess.run([python, "-I", "-c", USE], cwd=directory, env=bare, check=True)
+        bare = {name: os.environ[name] for name in KEPT_VARIABLES if name in os.environ}
+        bare |= {"HOME": directory, "USERPROFILE": directory, "PATH": os.defpath}
+        core = "python" if package.name.endswith("-none-any.whl") else "compiled"
+        subprocess.run([python, "-I", "-c", USE, core], cwd=directory, env=bare, check=True)
     print(f"{package.name} works on Python {platform.python_version()}, {platform.platform()}")
 
 

@@ -7,10 +7,9 @@ library and Python's stable ABI, so one wheel per platform supports all Python v
 import os
 import shlex
 import shutil
-import subprocess
 import sys
 import sysconfig
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -18,6 +17,8 @@ from typing import Final
 
 from ...common.archives import unpack
 from .. import ROOT
+from . import windows
+from .building import ZIG, bdist_wheel, run
 
 #: Maps wheel platform tags to Zig targets, using the oldest versions that Python 3.11 supports.
 PLATFORMS: Final[Mapping[str, str]] = {
@@ -28,21 +29,8 @@ PLATFORMS: Final[Mapping[str, str]] = {
     "macosx_11_0_x86_64": "x86_64-macos.11.0",
     "macosx_11_0_arm64": "aarch64-macos.11.0",
 }
-
-
-def run(command: Sequence[str | Path], directory: Path, **variables: str) -> None:
-    """Run a command, and raise SystemExit with its output if it fails."""
-    done = subprocess.run(
-        command,
-        cwd=directory,
-        env={**os.environ, **variables},
-        stdout=subprocess.PIPE,
-        stderr=subprocess.STDOUT,
-        text=True,
-        check=False,
-    )
-    if done.returncode:
-        raise SystemExit(f"{done.stdout}\nfailed: {shlex.join(map(str, command))}")
+#: The tag of the wheel without a compiled core, which pip selects on all other platforms.
+_ANY: Final = "any"
 
 
 def build_source(directory: Path, work: Path) -> Path:
@@ -57,44 +45,44 @@ def build_source(directory: Path, work: Path) -> Path:
 
 
 def build_wheels(source: Path, directory: Path, work: Path) -> None:
-    """Build a wheel for each platform from the source distribution."""
+    """Build a wheel for each platform, and a pure-Python one, from the source distribution."""
     unpack(source, work)
     (tree,) = work.glob("clustrio-*")
     headers = _headers(work / "headers")
     first, *others = PLATFORMS
     _build_wheel(tree, directory, headers, first)
     # Translating the core to C takes as long as compiling it, so the other builds reuse the C file.
+    builds = [*others, windows.PLATFORM, _ANY]
     with ThreadPoolExecutor(os.cpu_count()) as pool:
-        list(pool.map(partial(_build_copy, tree, directory, headers), others))
+        list(pool.map(partial(_build_copy, tree, directory, headers), builds))
 
 
 def _build_copy(tree: Path, directory: Path, headers: Path, platform: str) -> None:
     own = tree.with_name(platform)
     shutil.copytree(tree, own, ignore=shutil.ignore_patterns("build", "*.egg-info"))
-    _build_wheel(own, directory, headers, platform)
+    if platform == windows.PLATFORM:
+        windows.build_from(own, directory, level=2)
+    elif platform == _ANY:
+        bdist_wheel(own, directory, platform, CLUSTRIO_PURE="1")
+    else:
+        _build_wheel(own, directory, headers, platform)
 
 
 def _build_wheel(tree: Path, directory: Path, headers: Path, platform: str) -> None:
-    command = [sys.executable, "setup.py", "--quiet", "bdist_wheel"]
-    run(
-        [*command, "--plat-name", platform, "--dist-dir", directory],
-        tree,
-        CFLAGS=f"-I{headers}",
-        CLUSTRIO_PURE="0",
-        **_compilers(PLATFORMS[platform]),
-    )
+    compilers = _compilers(PLATFORMS[platform])
+    bdist_wheel(tree, directory, platform, CFLAGS=f"-I{headers}", CLUSTRIO_PURE="0", **compilers)
 
 
 def _compilers(target: str) -> dict[str, str]:
     """Return the environment variables that make setuptools compile for a Zig target."""
-    compiler = f"{shlex.quote(sys.executable)} -m ziglang cc -target {target}"
+    compiler = shlex.join([*ZIG, "cc", "-target", target])
     # Python's symbols are resolved when the core is loaded. Only macOS needs a flag to allow that.
     late = " -Wl,-undefined,dynamic_lookup" if "macos" in target else ""
     return {"CC": compiler, "LDSHARED": f"{compiler} -shared -O2 -s{late}"}
 
 
 def _headers(directory: Path) -> Path:
-    """Copy Python's headers, with a pyconfig.h that works for all 64-bit platforms.
+    """Copy Python's headers, with a pyconfig.h that works for all 64-bit Unix systems.
 
     Debian's pyconfig.h is a wrapper that fails for other architectures.
     """

@@ -1,0 +1,34 @@
+"""Runs the build tools."""
+
+import os
+import shlex
+import subprocess
+import sys
+from collections.abc import Sequence
+from pathlib import Path
+from typing import Final
+
+ZIG: Final = (sys.executable, "-m", "ziglang")
+
+
+def run(command: Sequence[str | Path], directory: Path, **variables: str) -> str:
+    """Run a command and return its output. Raise SystemExit with the output if it fails."""
+    done = subprocess.run(
+        command,
+        cwd=directory,
+        env={**os.environ, **variables},
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        check=False,
+    )
+    if done.returncode:
+        raise SystemExit(f"{done.stdout}\nfailed: {shlex.join(map(str, command))}")
+    return done.stdout
+
+
+def bdist_wheel(tree: Path, directory: Path, platform: str, **variables: str) -> Path:
+    """Build the wheel with a platform tag from a source tree, and return it."""
+    command = [sys.executable, "setup.py", "--quiet", "bdist_wheel"]
+    run([*command, "--plat-name", platform, "--dist-dir", directory], tree, **variables)
+    return max(directory.glob(f"clustrio-*-{platform}.whl"), key=os.path.getmtime)
