@@ -30,7 +30,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        machine: [ubuntu-latest, ubuntu-24.04-arm, macos-latest, macos-15-intel]
+        machine: [ubuntu-latest, ubuntu-24.04-arm, macos-latest, macos-15-intel, windows-latest]
         python: ["3.11", "3.12", "3.13", "3.14"]
     runs-on: ${{ matrix.machine }}
     steps:
@@ -44,6 +44,8 @@ jobs:
         with:
           name: packages
       - run: python tools/dev/release/trial.py dist
+      - run: python tools/dev/release/trial.py dist/*-none-any.whl
+        shell: bash
 
   try-musl:
     needs: build

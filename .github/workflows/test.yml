@@ -20,6 +20,71 @@ jobs:
       - run: git config --system --add safe.directory '*'
       - run: .ci/run
 
+  macos:
+    runs-on: macos-latest
+    timeout-minutes: 60
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+      - run: make test
+      - run: .venv/bin/python -m pytest -m slow tests/platforms tests/node/core
+        if: ${{ !cancelled() }}
+
+  # The core is cross-compiled, as in a release.
+  windows-wheel:
+    runs-on: ubuntu-latest
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: "3.13"
+      - run: make install
+      - run: .venv/bin/python -m pip install --require-hashes --no-deps --requirement tools/dev/locks/release.txt
+      - run: .venv/bin/python -m clustrio.tools.dev.release.windows dist --inplace
+      - uses: actions/upload-artifact@v4
+        with:
+          name: windows
+          path: |
+            dist
+            node/core/compiled.pyd
+
+  windows:
+    needs: windows-wheel
+    strategy:
+      fail-fast: false
+      matrix:
+        # The system's clocks have a lower resolution before Python 3.13.
+        python: ["3.11", "3.13"]
+    runs-on: windows-latest
+    timeout-minutes: 60
+    defaults:
+      run:
+        shell: bash
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - uses: actions/download-artifact@v4
+        with:
+          name: windows
+      - run: python -m pip install --require-hashes --no-deps --requirement tools/dev/locks/build.txt --requirement tools/dev/locks/dev.txt
+      - run: python -m pip install --no-index --no-build-isolation --editable .
+      - run: python -c "from clustrio.node.core import IS_COMPILED; assert IS_COMPILED"
+      - run: python tools/dev/release/trial.py dist
+      - run: python -m pytest -n 4 --dist worksteal -m 'not slow'
+        if: ${{ !cancelled() }}
+      - run: python -m pytest -m slow tests/platforms tests/node/core
+        if: ${{ !cancelled() }}
+
   # The tests visit only a few pages of the site.
   docs:
     runs-on: ubuntu-latest
