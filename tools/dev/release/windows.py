@@ -87,8 +87,8 @@ def _check_truncations(tree: Path, headers: Path) -> None:
     options = ["-DPy_LIMITED_API=0x030b0000", "-DCYTHON_LIMITED_API=1", f"-I{headers}"]
     run([*_COMPILER, *options, "-E", "node/core/compiled.c", "-o", expanded], tree)
     # `zig cc` fails unless it produces a file, so call its Clang directly.
-    check = [*ZIG, "clang", "-target", _TARGET, "-fsyntax-only", *_WARNINGS, expanded]
-    if found := _TRUNCATION.findall(run(check, tree)):
+    check = [*ZIG, "clang", "-target", _TARGET, "-fsyntax-only", *_WARNINGS]
+    if found := _TRUNCATION.findall(run([*check, expanded], tree)):
         raise SystemExit(
             "\n".join([*found, "use a 64-bit type, or an unsigned literal such as 1u"])
         )
