@@ -135,6 +135,8 @@ def set_title(title: str) -> None:
 def crash() -> None:
     """Crash with a segmentation fault."""
     signal.raise_signal(signal.SIGSEGV)
+    # On Windows, faulthandler writes its report, uninstalls itself and returns.
+    signal.raise_signal(signal.SIGSEGV)
 
 
 def boot_id() -> str:
