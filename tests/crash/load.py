@@ -4,8 +4,6 @@ Each write has keys of its own, so that a lost one cannot hide behind a later on
 keys are atomic: MSET, a script, a transaction.
 """
 
-import os
-import signal
 import threading
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -14,6 +12,7 @@ from typing import Final
 
 from attrs import frozen
 
+from ..support.platforms import kill_process
 from ..support.raw import RawClient, Reply
 from ..support.servers import ServerProcess, client_of
 
@@ -117,7 +116,7 @@ def write_until_killed(server: ServerProcess, name: str, wanted: int) -> Written
     with ThreadPoolExecutor(CLIENTS) as pool:
         tasks = [pool.submit(write, *pair) for pair in enumerate(clients)]
         is_enough.wait()
-        os.kill(server.pid, signal.SIGKILL)
+        kill_process(server.pid)
     for client, task in zip(clients, tasks, strict=True):
         client.close()
         task.result()

@@ -14,7 +14,7 @@ from ..node.harness import MemoryNode
 from ..support.faulty_disk import KILL, SHORT, FaultyDisk
 from .scenario import BROKEN, DONE, Node, broken, run_story
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.posix, pytest.mark.timeout(300)]
 
 KILLED = -9
 #: More operations than any story here has.

@@ -22,7 +22,7 @@ from .test_every_operation import (
     write_and_rewrite,
 )
 
-pytestmark = [pytest.mark.slow, pytest.mark.timeout(300)]
+pytestmark = [pytest.mark.slow, pytest.mark.posix, pytest.mark.timeout(300)]
 
 
 def chooser(survives: str, seed: int, at: int) -> Callable[[], bool]:

@@ -61,3 +61,14 @@ def test_log_lines_survive_a_legacy_encoding(monkeypatch: pytest.MonkeyPatch) ->
     monkeypatch.setattr(sys, "stdout", io.TextIOWrapper(output, "cp1252"))
     RedisLog().warning("key \u6570")
     assert b"# key \\u6570" in output.getvalue()
+
+
+@pytest.mark.slow
+def test_a_crash_is_reported_and_ends_the_process() -> None:
+    code = "from clustrio.node.platforms import process; process.crash(); print('alive')"
+    ended = subprocess.run(
+        [sys.executable, "-X", "faulthandler", "-c", code], capture_output=True, check=False
+    )
+    assert ended.returncode
+    assert b"Segmentation fault" in ended.stderr
+    assert not ended.stdout

@@ -5,7 +5,6 @@ arguments, unless `_EXAMPLES` has better ones.
 """
 
 import re
-import sys
 from collections.abc import Iterator, Sequence
 from itertools import count, islice
 from typing import Final
@@ -18,12 +17,13 @@ from clustrio.node.dispatch.argument_syntax import Argument, ArgumentType, parse
 from clustrio.node.dispatch.registry import Flag, declared, walk
 from clustrio.tools.dev.bench.limit.trial import MB, memory_of
 
+from ..support.platforms import IS_LINUX
 from ..support.raw import RawClient
 from ..support.servers import client_of, start_clustrio
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
+    pytest.mark.skipif(not IS_LINUX, reason="reads /proc"),
     pytest.mark.skipif(not IS_COMPILED, reason="the pure-Python core only estimates its memory"),
 ]
 

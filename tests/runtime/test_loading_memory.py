@@ -7,7 +7,6 @@ default the values are small, to keep the tests cheap. For a thorough run, use f
 
 import json
 import socket
-import sys
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, suppress
 from itertools import count, islice
@@ -27,12 +26,13 @@ from clustrio.node.data.module_types import Value
 from clustrio.node.extensions.declaring import _TYPES
 from clustrio.node.formats.rdb.lengths import encode_length, encode_string
 
+from ..support.platforms import IS_LINUX
 from ..support.servers import ServerProcess, start_clustrio
 from ..support.waiting import PATIENCE_S, wait_for
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
+    pytest.mark.skipif(not IS_LINUX, reason="reads /proc"),
     pytest.mark.skipif(not IS_COMPILED, reason="the pure-Python core only estimates its memory"),
 ]
 

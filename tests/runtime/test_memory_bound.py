@@ -1,7 +1,6 @@
 """Real servers stay within 1.15 times `maxmemory` plus 16 MB, as measured by the kernel."""
 
 import os
-import sys
 from collections.abc import Sequence
 
 import pytest
@@ -11,13 +10,14 @@ from clustrio.tools.dev.bench.limit import overruns
 from clustrio.tools.dev.bench.limit.trial import MB, Row, Scale, Trial, peak_of
 from clustrio.tools.local.server_process import CLUSTRIO
 
+from ..support.platforms import IS_LINUX
 from ..support.servers import client_of, start_clustrio
 from ..support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.timeout(300),
-    pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
+    pytest.mark.skipif(not IS_LINUX, reason="reads /proc"),
     pytest.mark.skipif(not IS_COMPILED, reason="the pure-Python core only estimates its memory"),
 ]
 

@@ -4,7 +4,6 @@ import os
 import signal
 import socket
 import subprocess
-import sys
 import time
 from pathlib import Path
 
@@ -13,6 +12,7 @@ import pytest
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.local.server_process import CLUSTRIO
 
+from ..support.platforms import IS_LINUX, kill_process
 from ..support.raw import RawClient, error
 from ..support.servers import ServerProcess, StartError, client_of, start_clustrio
 from ..support.waiting import wait_for
@@ -160,7 +160,7 @@ def test_killed_under_load(policy: str, tmp_path: Path, seed: int) -> None:
                 client.call("BGREWRITEAOF")
             while time.monotonic() < ends_s:
                 acknowledged = client.call("INCR", "count").number
-            os.kill(server.pid, signal.SIGKILL)
+            kill_process(server.pid)
 
 
 def test_switched_on_and_off_while_running(tmp_path: Path) -> None:
@@ -174,14 +174,13 @@ def test_switched_on_and_off_while_running(tmp_path: Path) -> None:
         client.call("SET", "after", "4")
         assert client.call("CONFIG", "SET", "appendonly", "yes").text == b"OK"
         wait_for(lambda: info(client)["aof_rewrite_in_progress"] == "0")
-        os.kill(server.pid, signal.SIGKILL)
+        kill_process(server.pid)
     with start(tmp_path, *ONLY_AOF) as server, client_of(server) as client:
         assert client.call("MGET", "before", "during", "later", "after").items == tuple(
             client.call("ECHO", text) for text in "1234"
         )
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="looks into /proc")
 def test_switched_on_in_the_middle_of_a_transaction(tmp_path: Path) -> None:
     with (
         start(tmp_path, "--save", "") as server,
@@ -203,6 +202,7 @@ def test_switched_on_in_the_middle_of_a_transaction(tmp_path: Path) -> None:
         assert client.call("GET", "counter").text == b"3"
 
 
+@pytest.mark.skipif(not IS_LINUX, reason="looks into /proc")
 def test_rewrites_leave_no_removed_file_open(tmp_path: Path) -> None:
     with start(tmp_path, "--appendonly", "yes") as server, client_of(server) as client:
         directory = Path(f"/proc/{server.pid}/fd")

@@ -1,8 +1,6 @@
 """The append-only file says how much of the replication stream it has: after a crash, nobody needs
 a full sync."""
 
-import os
-import signal
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -10,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from ..support.engines import NEWEST, REDIS_7_4
+from ..support.platforms import kill_process
 from ..support.raw import RawClient, integer
 from ..support.servers import ServerProcess, client_of, start_clustrio, start_redis
 from ..support.waiting import wait_for
@@ -49,7 +48,7 @@ def pair() -> Iterator[tuple[ServerProcess, ServerProcess]]:
 
 
 def crash(server: ServerProcess) -> None:
-    os.kill(server.pid, signal.SIGKILL)
+    kill_process(server.pid)
     server.restart()
 
 
@@ -85,7 +84,7 @@ def test_other_servers_skip_the_positions(pair: tuple[ServerProcess, ServerProce
     primary, _ = pair
     with client_of(primary) as client:
         client.call("SET", "later", "v")
-    os.kill(primary.pid, signal.SIGKILL)
+    kill_process(primary.pid)
     for start in (start_redis, REDIS_7_4.start, *(engine.start for engine in NEWEST)):
         with start(*LOG, "--dir", str(primary.directory)) as other, client_of(other) as client:
             assert client.call("GET", "later").text == b"v"

@@ -1,9 +1,9 @@
 """A node that lacks memory says so."""
 
-import resource
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
 import pytest
 import trio
 
@@ -11,6 +11,7 @@ from clustrio.node.core import IS_COMPILED
 from clustrio.node.runtime.system.crashes import reporting_lack_of_memory
 from clustrio.node.runtime.system.log import RedisLog
 
+from ...support.platforms import IS_LINUX
 from ...support.servers import start_clustrio
 from ...support.waiting import wait_for
 
@@ -31,12 +32,12 @@ def test_the_log_names_the_reason(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.skipif(not IS_LINUX, reason="limits the address space of another process")
 @pytest.mark.skipif(not IS_COMPILED, reason="the plain core does not ask for memory in advance")
 def test_a_server_that_cannot_read_a_request_says_so_and_goes_on() -> None:
     with start_clustrio() as server, server.connect() as client:
-        pages = int(Path(f"/proc/{server.pid}/statm").read_text().split()[0])
-        limit = pages * resource.getpagesize() + 20_000_000
-        resource.prlimit(server.pid, resource.RLIMIT_AS, (limit, limit))
+        limit = psutil.Process(server.pid).memory_info().vms + 20_000_000
+        psutil.Process(server.pid).rlimit(psutil.RLIMIT_AS, (limit, limit))
         with suppress(OSError):
             client.sendall(b"*2\r\n$4\r\nECHO\r\n$400000000\r\n")
             for _ in range(400):
