@@ -14,7 +14,10 @@ from clustrio.node.runtime.persistence.persistence import ServerPersistence
 from clustrio.node.runtime.system.disk import Disk
 from clustrio.node.runtime.system.log import RedisLog
 
+from ...support.platforms import IS_WINDOWS
 from ..harness import MemoryNode
+
+_DESCRIPTORS_MAX = 8192
 
 
 @pytest.fixture
@@ -39,7 +42,7 @@ def open_files() -> int:
     """How many descriptors of this process are of files of the AOF."""
     files = {(each.stat().st_dev, each.stat().st_ino) for each in Path("appendonlydir").iterdir()}
     count = 0
-    for descriptor in map(int, os.listdir("/dev/fd")):
+    for descriptor in range(_DESCRIPTORS_MAX):
         with suppress(OSError):
             status = os.fstat(descriptor)
             count += (status.st_dev, status.st_ino) in files
@@ -53,11 +56,13 @@ def test_removed_files_are_left_for_another_thread_to_close(files: AofFiles) -> 
     Path("copy.rdb").write_bytes(b"base")
     files.begin_with("copy.rdb", left.append)
     kept = {each.name for each in files.manifest.files()} | {files.manifest.file_name}
-    assert set(os.listdir("appendonlydir")) == kept
-    assert not kept & old
-    assert [os.fstat(descriptor).st_nlink for descriptor in left] == [0, 0]
+    assert not (kept | set(os.listdir("appendonlydir"))) & old
+    assert len(left) == 2
     for descriptor in left:
+        # On Windows, a deleted file may keep a temporary name until it is closed.
+        assert IS_WINDOWS or os.fstat(descriptor).st_nlink == 0
         os.close(descriptor)
+    assert set(os.listdir("appendonlydir")) == kept
     for descriptor in files.retired:
         os.close(descriptor)
     files.retired.clear()
@@ -100,7 +105,9 @@ def test_the_file_of_an_old_version_is_taken_over_wherever_that_was_interrupted(
     Path("appendonly.aof").write_bytes(b"all")
     Path("appendonlydir").mkdir()
     if manifest is not None:
-        Path("appendonlydir/appendonly.aof.manifest").write_text(f"# {manifest!r}\n{manifest}")
+        Path("appendonlydir/appendonly.aof.manifest").write_bytes(
+            f"# {manifest!r}\n{manifest}".encode()
+        )
     files = AofFiles(MemoryNode().machine, Disk())
     files.load_manifest()
     assert [each.name for each in files.manifest.files()] == ["appendonly.aof"]

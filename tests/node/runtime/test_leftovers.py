@@ -5,6 +5,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import psutil
 import pytest
 
 from .test_server import ask, connect, running
@@ -32,7 +33,7 @@ async def test_only_files_of_dead_processes_are_removed(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     (tmp_path / "users.acl").touch()
-    living = {name.format(os.getppid()) for name in NAMES}
+    living = {name.format(psutil.Process().ppid()) for name in NAMES}
     dead = {name.format(pid) for name in NAMES for pid in (dead_process(), os.getpid())}
     for name in living | dead | OTHERS:
         (tmp_path / name).touch()
