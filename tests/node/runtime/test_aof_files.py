@@ -62,11 +62,8 @@ def test_removed_files_are_left_for_another_thread_to_close(files: AofFiles) -> 
         # On Windows, a deleted file may keep a temporary name until it is closed.
         assert IS_WINDOWS or os.fstat(descriptor).st_nlink == 0
         os.close(descriptor)
-    assert set(os.listdir("appendonlydir")) == kept
-    for descriptor in files.retired:
-        os.close(descriptor)
-    files.retired.clear()
     files.close()
+    assert set(os.listdir("appendonlydir")) == kept
 
 
 def test_what_cannot_be_removed_stays_listed_and_leaves_nothing_open(
@@ -93,8 +90,8 @@ def test_what_was_kept_on_request_goes_as_soon_as_it_may(node: MemoryNode, files
     assert len(files.manifest.history) == 2
     assert node.call("CONFIG", "SET", "aof-disable-auto-gc", "no") == "OK"
     assert files.manifest.history == []
-    assert len(os.listdir("appendonlydir")) == 3
     files.close()
+    assert len(os.listdir("appendonlydir")) == 3
 
 
 @pytest.mark.parametrize("manifest", [None, "", "file appendonly.aof seq 1 type b\n"])
