@@ -2,7 +2,6 @@
 
 import glob
 import os
-import signal
 import socket
 import subprocess
 import sys
@@ -15,6 +14,7 @@ import pytest
 import trio
 
 import clustrio
+from clustrio.node.platforms import children
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.local.cluster import LocalCluster
@@ -313,15 +313,14 @@ def test_a_killed_caller_leaves_no_process_port_or_file(mode: str) -> None:
     assert caller.stdout is not None
     try:
         directory, *numbers = caller.stdout.readline().split()
-        ports, pids = map(int, numbers[:6]), map(int, numbers[6:])
+        ports, pids = map(int, numbers[:6]), [*map(int, numbers[6:])]
         assert os.path.isdir(directory)
     finally:
         caller.kill()
         caller.wait()
         caller.stdout.close()
     wait_for(lambda: not os.path.exists(directory))
-    processes = [f"/proc/{pid}" for pid in pids]
-    wait_for(lambda: not any(map(os.path.exists, processes)))
+    wait_for(lambda: not any(map(children.is_alive, pids)))
     for port in ports:
         with socket.socket() as probe:
             assert probe.connect_ex(("127.0.0.1", port)) != 0
@@ -334,7 +333,7 @@ def test_an_end_in_good_order_leaves_nothing(mode: str) -> None:
         cluster.client().set("key", "value")
         cluster.pause(1)
     assert not directory.exists()
-    assert mode == "threads" or not os.path.exists(f"/proc/{pid}")
+    assert mode == "threads" or not children.is_alive(pid)
     with pytest.raises(LocalServerError):
         cluster.engine.pid(0)
 
@@ -348,7 +347,7 @@ def test_a_directory_of_the_callers_is_kept() -> None:
 
 def test_a_node_that_dies_by_itself_is_noticed() -> None:
     with new_cluster("processes", primaries=3, replicas=0) as cluster:
-        os.kill(cluster.nodes[1].pid, signal.SIGKILL)
+        children.kill(cluster.nodes[1].pid)
         cluster.wait_for(lambda: not cluster.nodes[1].is_running)
         cluster.restart(2)
         cluster.wait_for_ok()

@@ -5,14 +5,25 @@ from itertools import count
 
 import pytest
 
+from clustrio.node.platforms import children
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.errors import NodeDownError, NodeStartError
+from clustrio.tools.local.errors import NodeDownError, NodeStartError, NotSupportedError
 from clustrio.tools.local.node import Node
 
 from ..admin.shell import admin
 
 pytestmark = pytest.mark.slow
+
+
+@pytest.fixture
+def cluster(shared: LocalCluster) -> LocalCluster:
+    shared.reset()
+    if shared.nodes[0].plan.command and not children.CAN_LIMIT_WRITES:
+        with pytest.raises(NotSupportedError, match="external server requires Linux"):
+            shared.fill_disk(1)
+        pytest.skip("only Linux can fill the disk of an external server")
+    return shared
 
 
 def key_at(node: Node, cluster: LocalCluster) -> str:
@@ -107,6 +118,13 @@ def test_a_full_disk_stays_so_over_a_restart(cluster: LocalCluster) -> None:
     cluster.free_disk()
     cluster.restart(node)
     cluster.wait_for_ok()
+
+
+def test_the_disk_of_a_paused_node_can_be_filled() -> None:
+    with LocalCluster(1, 0, mode="processes") as cluster:
+        node = cluster.resume(cluster.fill_disk(cluster.pause(1)))
+        with pytest.raises(CallError):
+            node.call("SAVE")
 
 
 def test_a_thread_that_gives_up_abandons_no_tasks() -> None:

@@ -1,10 +1,10 @@
 """Held ports: nobody else gets them, the node itself does."""
 
 import socket
-import sys
 
 import pytest
 
+from clustrio.node.platforms import USES_LINUX_FEATURES
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.ports import HeldPorts, listen
 
@@ -31,7 +31,7 @@ def test_held_ports_are_apart_and_the_node_can_listen_there() -> None:
         held.close()
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="ports are held by binding on Linux only")
+@pytest.mark.skipif(not USES_LINUX_FEATURES, reason="ports are held by binding on Linux only")
 def test_a_stranger_does_not_get_a_held_port() -> None:
     held = HeldPorts(1, None, relayed=False)
     try:

@@ -21,6 +21,8 @@ from clustrio.node.sources.declaring import SourceFunction
 from clustrio.tests.support.waiting import wait_for
 from clustrio.tools.common.wire import Caller, CallError
 
+from ..support.platforms import IS_WINDOWS
+
 LIBRARY: Final = "#!lua name=mine\nredis.register_function('one', function() return 1 end)"
 #: Questions whose answers show what earlier clients have left behind.
 QUESTIONS: Final = (
@@ -333,22 +335,24 @@ def test_a_server_that_is_never_closed_ends_with_its_program(tmp_path: Path) -> 
     program = f"""
 import clustrio, os, sys
 kept, temporary = clustrio.Server({str(tmp_path)!r}).start(), clustrio.Server().start()
-if os.fork() == 0:
-    sys.exit()
-os.wait()
+if {not IS_WINDOWS}:
+    if os.fork() == 0:
+        sys.exit()
+    os.wait()
 kept.client().set("k", "v")
 print(temporary.directory.exists(), temporary.directory)
 """
     ended = subprocess.run(
         [sys.executable, "-c", program], capture_output=True, text=True, timeout=120, check=True
     )
-    existed, directory = ended.stdout.split()
+    existed, directory = ended.stdout.strip().split(" ", 1)
     assert (existed, Path(directory).exists(), ended.stderr) == ("True", False, "")
     with Server(tmp_path) as server:
         assert server.client().get("k") == b"v"
 
 
 @pytest.mark.slow
+@pytest.mark.posix
 def test_a_forked_worker_keeps_no_port_directory_or_client(tmp_path: Path) -> None:
     program = f"""
 import os, socket, clustrio

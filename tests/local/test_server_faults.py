@@ -165,6 +165,7 @@ def test_latency_applies_to_open_connections_without_disturbing_them(server: Ser
         server.slow("1s")  # type: ignore[arg-type]
 
 
+@pytest.mark.posix
 def test_network_faults_also_affect_a_unix_socket(tmp_path_factory: pytest.TempPathFactory) -> None:
     path = str(tmp_path_factory.mktemp("s") / "s")
     with (

@@ -8,16 +8,21 @@ from pathlib import Path
 
 import pytest
 
+from clustrio.node.platforms import USES_LINUX_FEATURES
 from clustrio.node.platforms.children import Process
 from clustrio.node.platforms.launching import ForkServer
 from clustrio.tools.local.forks import MODULE
 from clustrio.tools.local.server_process import CLUSTRIO, ServerProcess, StartError
 
 from ..support.forked import fork_server
+from ..support.platforms import IS_LINUX
 from ..support.raw import simple
 from ..support.servers import client_of
 
 pytestmark = pytest.mark.slow
+_with_fork_server = pytest.mark.skipif(
+    not USES_LINUX_FEATURES, reason="only Linux has a fork server"
+)
 
 
 @pytest.mark.parametrize(("words", "code"), [(["--version"], 0), (["--no-such-directive", "1"], 1)])
@@ -31,6 +36,7 @@ def test_a_server_that_ends_by_itself_tells_its_exit_code(
     assert log.read_text()
 
 
+@pytest.mark.posix
 def test_a_killed_server_tells_the_signal() -> None:
     with ServerProcess(CLUSTRIO) as server, client_of(server) as client:
         assert client.call("PING") == simple("PONG")
@@ -47,6 +53,7 @@ def test_a_server_that_cannot_start_shows_its_log() -> None:
         ServerProcess(CLUSTRIO, ["--no-such-directive", "1"])
 
 
+@pytest.mark.posix
 def test_the_servers_end_with_the_process_that_asked_for_them(tmp_path: Path) -> None:
     text = (
         "import pathlib, sys, time; from clustrio.tests.support.forked import fork_server\n"
@@ -72,6 +79,7 @@ def start_sleeper(forge: ForkServer) -> Process:
     return forge.start("clustrio.node.__main__", ["--port", "0"], (0, 1, 2))
 
 
+@_with_fork_server
 def test_who_kills_the_forge_gets_another(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.chdir(tmp_path)
     forge = ForkServer(MODULE)
@@ -84,6 +92,7 @@ def test_who_kills_the_forge_gets_another(monkeypatch: pytest.MonkeyPatch, tmp_p
     assert found.wait(30) == -signal.SIGKILL
 
 
+@_with_fork_server
 def test_a_forked_program_has_a_forge_of_its_own(tmp_path: Path) -> None:
     text = (
         "import os\nfrom clustrio.tests.runtime.test_forked import *\nforge = ForkServer(MODULE)\n"
@@ -97,6 +106,7 @@ def test_a_forked_program_has_a_forge_of_its_own(tmp_path: Path) -> None:
     assert "True" in done.stdout
 
 
+@pytest.mark.skipif(not IS_LINUX, reason="reads /proc")
 def test_forked_servers_are_named_like_others() -> None:
     with ServerProcess(CLUSTRIO) as server:
         assert server._process is not None

@@ -1,14 +1,13 @@
 """The processes that other tests rely on: they start, they answer, and they never stay behind."""
 
 import os
-import shutil
-import signal
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
+from clustrio.node.platforms import children
 from clustrio.tools.local.server_process import REDIS, ServerProcess, StartError
 
 from ..support.raw import RawClient, array, bulk, error, integer, simple
@@ -18,14 +17,6 @@ from ..support.waiting import wait_for
 pytestmark = [pytest.mark.redis_server, pytest.mark.slow]
 
 
-def _is_alive(pid: int) -> bool:
-    try:
-        os.kill(pid, 0)
-    except ProcessLookupError:
-        return False
-    return True
-
-
 def test_a_server_answers_and_leaves_nothing_behind() -> None:
     with start_redis() as server:
         pid, directory = server.pid, server.directory
@@ -33,7 +24,7 @@ def test_a_server_answers_and_leaves_nothing_behind() -> None:
         assert server.rss_bytes() > 1_000_000
         with client_of(server) as client:
             assert client.call("PING") == simple("PONG")
-    assert not _is_alive(pid)
+    assert not children.is_alive(pid)
     assert not directory.exists()
 
 
@@ -62,14 +53,11 @@ def test_a_server_dies_with_the_process_that_started_it() -> None:
         assert parent.stdout is not None
         number, directory = parent.stdout.readline().decode().split()
         pid = int(number)
-        assert _is_alive(pid)
+        assert children.is_alive(pid)
         parent.kill()
         parent.wait()
-    shutil.rmtree(directory)
-    if sys.platform != "linux":
-        os.kill(pid, signal.SIGKILL)
-        return
-    wait_for(lambda: not _is_running(pid))
+    wait_for(lambda: not os.path.exists(directory))
+    wait_for(lambda: not children.is_alive(pid))
 
 
 def test_a_crash_leaves_its_place_in_the_log() -> None:
@@ -79,15 +67,6 @@ def test_a_crash_leaves_its_place_in_the_log() -> None:
             assert client.read_to_end() == b""
         assert "Segmentation fault" in server.log()
         assert 'debug.py", line' in server.log()
-
-
-def _is_running(pid: int) -> bool:
-    # An orphan that nobody has waited for yet still has an entry; it runs no more.
-    try:
-        with open(f"/proc/{pid}/stat") as stat:
-            return stat.read().rpartition(")")[2].split()[0] != "Z"
-    except FileNotFoundError:
-        return False
 
 
 def test_replies_keep_their_types() -> None:

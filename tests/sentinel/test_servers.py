@@ -88,6 +88,7 @@ def list_of(node: SentinelNode, what: str) -> list[Any]:
     return list(found)
 
 
+@pytest.mark.posix
 def test_lost_connections_are_forgotten(sentinel_commands: None, tmp_path: Path) -> None:
     """A primary that is down is called ten times a second, perhaps for days."""
     text = f"port 0\nunixsocket {tmp_path}/socket\nsentinel monitor shop 127.0.0.1 1 1\n"

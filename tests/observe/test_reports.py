@@ -1,0 +1,22 @@
+"""Only nodes that know the secret can send reports."""
+
+import contextlib
+
+import pytest
+
+from clustrio.tools.observe.reports import Reporter, ReportSocket
+
+
+def test_reports_arrive_however_they_are_split() -> None:
+    with ReportSocket() as reports:
+        with contextlib.closing(Reporter(reports.address, "id")) as reporter:
+            reporter.tell_step("move", "balance")
+        with reports.socket.accept()[0] as node:
+            reader = reports.reader()
+            found = [each for byte in iter(lambda: node.recv(1), b"") for each in reader.feed(byte)]
+    assert [(each.node_id, each.fields["verb"]) for each in found] == [("id", "move")]
+
+
+def test_a_stranger_is_rejected() -> None:
+    with ReportSocket() as reports, pytest.raises(ValueError, match="secret"):
+        reports.reader().feed(b"0" * 32 + b'\n[0, "id", "StepTaken", {}]\n')

@@ -1,0 +1,93 @@
+"""Child processes and reservations behave alike on every system."""
+
+import os
+import socket
+import subprocess
+import sys
+from pathlib import Path
+
+import psutil
+import pytest
+
+from clustrio.node.platforms import children, reservations
+from clustrio.tools.local.ports import HOST, reserve_port
+
+from ..support.waiting import PATIENCE_S, wait_for
+
+pytestmark = pytest.mark.slow
+
+_PYTHON = (sys.executable, "-I", "-S", "-c")
+_ECHO = "import os\nwhile data := os.read(0, 1): os.write(1, data)"
+_WITH_GRANDCHILD = """
+import subprocess, sys, time
+print(subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"]).pid, flush=True)
+time.sleep(600)
+"""
+
+
+def test_a_paused_child_continues_after_resume() -> None:
+    with children.start([*_PYTHON, _ECHO], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+        children.pause(child.pid)
+        with pytest.raises(subprocess.TimeoutExpired):
+            child.communicate(b"x", timeout=0.3)
+        assert children.is_alive(child.pid)
+        children.resume(child.pid)
+        assert child.communicate(timeout=PATIENCE_S)[0] == b"x"
+    assert not children.is_alive(child.pid)
+
+
+def test_descendants_are_killed_with_a_child() -> None:
+    with children.start([*_PYTHON, _WITH_GRANDCHILD], stdout=subprocess.PIPE) as child:
+        assert child.stdout is not None
+        grandchild = int(child.stdout.readline())
+        assert children.is_alive(grandchild)
+        child.kill()
+    wait_for(lambda: not children.is_alive(grandchild))
+
+
+def test_a_child_that_accepts_no_stop_requests_is_still_terminated() -> None:
+    with children.start([*_PYTHON, "import time; time.sleep(600)"]) as child:
+        child.terminate()
+        assert child.wait(PATIENCE_S) != 0
+
+
+def test_a_missing_program_leaves_no_process() -> None:
+    before = set(psutil.Process().children())
+    with pytest.raises(FileNotFoundError):
+        children.start(["clustrio-no-such-program"])
+    assert set(psutil.Process().children()) <= before
+
+
+@pytest.mark.posix
+def test_a_child_is_outside_the_group_that_receives_ctrl_c() -> None:
+    with children.start([*_PYTHON, _ECHO], stdin=subprocess.PIPE) as child:
+        assert os.getpgid(child.pid) != os.getpgrp()
+
+
+def test_a_directory_can_be_locked_once(tmp_path: Path) -> None:
+    with (
+        reservations.locked_directory(tmp_path),
+        pytest.raises(BlockingIOError),
+        reservations.locked_directory(tmp_path / ".." / tmp_path.name),
+    ):
+        pass
+    with reservations.locked_directory(tmp_path):
+        assert not list(tmp_path.iterdir())
+
+
+def test_a_port_can_be_reserved_once() -> None:
+    reserved = reserve_port()
+    try:
+        with pytest.raises(BlockingIOError), reservations.reserved_port(HOST, reserved.port):
+            pass
+    finally:
+        reserved.release()
+
+
+def test_a_port_that_listens_on_all_addresses_is_not_free() -> None:
+    with (
+        socket.create_server(("", 0)) as listener,
+        pytest.raises(OSError, match=r"in use|one usage|10048"),
+        reservations.reserved_port(HOST, listener.getsockname()[1]),
+    ):
+        pass
