@@ -14,6 +14,8 @@ if TYPE_CHECKING:
 
 #: A user ID, or an account name on Windows.
 User = int | str
+#: Windows only lists all connections of the machine, which is too slow to do for each client.
+_CAN_LIST_CONNECTIONS: Final[bool] = sys.platform != "win32"
 #: A listing of connections can miss one while others are being opened and closed.
 _ATTEMPTS: Final = 2
 #: The last other process that was found at the end of a connection. It is likely to connect again.
@@ -22,10 +24,8 @@ _last_peer: list[int] = []
 if sys.platform == "win32":
 
     def own_user() -> User:
-        """Return the effective user of this process."""
-        import psutil
-
-        return psutil.Process().username()
+        """Return a placeholder, because connections aren't checked on Windows."""
+        return ""
 
     def _user_of(process: "psutil.Process") -> User:
         return process.username()
@@ -44,6 +44,8 @@ def can_identify_peers() -> bool:
     """Return whether this system reports the owners of TCP sockets."""
     if USES_LINUX_FEATURES:
         return _sock_diag.can_identify_peers()
+    if not _CAN_LIST_CONNECTIONS:
+        return False
     with (
         contextlib.suppress(OSError),
         socket.create_server(("127.0.0.1", 0)) as listener,

@@ -99,7 +99,7 @@ def test_a_directory_keeps_the_data_and_has_one_server(tmp_path: Path) -> None:
 def test_a_snapshot_in_the_directory_is_loaded_once(server: Server, tmp_path: Path) -> None:
     server.client().set("n", 1)
     server.client().save()
-    directory = tmp_path / 'odd" \\name'
+    directory = tmp_path / ("odd 'näme" if IS_WINDOWS else 'odd" \\name')
     directory.mkdir()
     shutil.copy(server.directory / "dump.rdb", directory)
     for expected in (2, 3):

@@ -72,6 +72,7 @@ def test_the_owner_is_admitted_while_the_program_acts_as_another_user() -> None:
             assert _ask(server, second, "PING") == "b'PONG'"
 
 
+@pytest.mark.posix
 def test_a_closed_connection_has_no_user() -> None:
     with (
         socket.create_server(("127.0.0.1", 0)) as listener,

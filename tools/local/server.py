@@ -44,7 +44,7 @@ _INSTEAD: Final = {"port": "port=", "dir": "directory="}
 #: Keeps the server's clock within 64 bits, even in microseconds.
 _AHEAD_MAX_S: Final = 1000 * 365 * 86_400
 #: A server's address, which is easy to pass as `directory` by mistake. Path turns `//` into `/`.
-_ADDRESS: Final = r"(rediss?|valkeys?|unix):/.*|(localhost|[\d.]*):\d+"
+_ADDRESS: Final = r"(rediss?|valkeys?|unix):[/\\].*|(localhost|[\d.]*):\d+"
 
 
 class Server:
@@ -63,7 +63,8 @@ class Server:
     The methods that inject faults take effect immediately. To undo a fault automatically, use it in
     a `with` statement, as in `with server.down():` or `with server.slow(200):`.
 
-    A server without a password rejects connections from other OS users.
+    A server without a password rejects connections from other OS users, except on Windows. There,
+    pass `options={"requirepass": ...}` if the machine is shared.
     """
 
     #: The host that clients connect to.
