@@ -5,6 +5,7 @@ a test that works everywhere. If a test can't apply to Windows at all, mark it `
 """
 
 import os
+import select
 import signal
 import sys
 from typing import Final
@@ -26,3 +27,8 @@ else:
     def kill_process(pid: int) -> None:
         """End a process immediately, as a crash would."""
         os.kill(pid, signal.SIGKILL)
+
+
+def is_readable(descriptor: int, timeout_s: float = 0) -> bool:
+    """Return whether a socket has input, or gets some within the timeout."""
+    return bool(select.select([descriptor], [], [], timeout_s)[0])

@@ -9,6 +9,7 @@ import trio
 from trio.testing import MockClock
 
 from clustrio.gossip.nodes_conf import decode_nodes_conf
+from clustrio.node.platforms import sockets
 from clustrio.node.runtime.cluster.bus import Bus, BusLink
 from clustrio.node.runtime.system.log import RedisLog
 from clustrio.node.runtime.system.nodes_file import NodesFile
@@ -51,7 +52,8 @@ async def test_a_long_command_can_use_a_link_wherever_its_writing_task_is(tmp_pa
     bus, link = Bus(node_serving([1]).machine, RedisLog(""), file), BusLink(1)
     file.close()
     bus._links[1] = link
-    ours, theirs = socket.socketpair()
+    ours, theirs = sockets.open_pair()
+    theirs.setblocking(False)
     with theirs, trio.socket.from_stdlib_socket(ours) as link.direct:
         async with trio.open_nursery() as nursery:
             stream = trio.SocketStream(link.direct)
@@ -63,5 +65,5 @@ async def test_a_long_command_can_use_a_link_wherever_its_writing_task_is(tmp_pa
                 await trio.lowlevel.checkpoint()
                 link.outgoing.append(b"alive")
                 bus.flush()
-                assert theirs.recv(100, socket.MSG_DONTWAIT) == b"ping alive"
+                assert theirs.recv(100) == b"ping alive"
             nursery.cancel_scope.cancel()

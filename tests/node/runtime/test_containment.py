@@ -31,6 +31,7 @@ from clustrio.tools.proxy.server import open_proxy
 from ...support.raw import simple
 from ...support.servers import client_of
 from ...support.waiting import wait_for
+from .test_server import open_server
 from .test_tls import Certificates, first_hello
 
 PLANTED = "ZeroDivisionError: planted"
@@ -162,10 +163,9 @@ def test_bugs_at_other_ports(tmp_path: Path, place: type, name: str) -> None:
     if place is HttpConnection:
         directive, request = "http-port", b"GET /health HTTP/1.1\r\nHost: localhost\r\n\r\n"
     config = Config()
-    own = f"port 0\nunixsocket {tmp_path / 's'}\nbind 127.0.0.1\nsave ''"
+    own = "port 0\nbind 127.0.0.1\nsave ''"
     config.load("\n".join((own, f"{directive} {reserved.port}", *certificates.lines())))
-    server = Server(config, RedisLog(str(tmp_path / "log")))
-    server.open_listeners()
+    server = open_server(config, RedisLog(str(tmp_path / "log")), tmp_path)
     trio.run(check_survival, server, reserved.port, request, place, name)
     reserved.release()
     assert PLANTED in (tmp_path / "log").read_text()

@@ -9,6 +9,7 @@ import pytest
 from clustrio.node.core import IS_COMPILED
 from clustrio.node.dispatch.session import Session
 from clustrio.node.formats.rdb import RdbLayout, SnapshotFacts
+from clustrio.node.platforms import sockets
 from clustrio.node.resp.encoder import OK
 from clustrio.node.runtime.clients.dataplane import DataPlane
 
@@ -20,7 +21,7 @@ class Client:
     """The far end of a connection that a data plane serves."""
 
     def __init__(self, plane: DataPlane) -> None:
-        ours, self.socket = socket.socketpair()
+        ours, self.socket = sockets.open_pair()
         self.session = plane.add(ours)
         self.socket.setblocking(False)
 
@@ -342,7 +343,7 @@ def test_a_busy_session_that_is_killed_ends_after_its_command(
 
 
 def test_others_than_clients_are_called_in_the_pass(plane: DataPlane) -> None:
-    ours, theirs = socket.socketpair()
+    ours, theirs = sockets.open_pair()
     heard: list[bytes] = []
     busy: list[bool] = []
 

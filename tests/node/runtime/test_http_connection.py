@@ -1,12 +1,12 @@
 """HTTP connections of a node in memory: order, patience and rights."""
 
 import json
-import socket
 
 import pytest
 
 from clustrio.node.cluster.cluster import Cluster
 from clustrio.node.http.conversation import RefusalError
+from clustrio.node.platforms import sockets
 from clustrio.node.replication.replica import LinkState
 from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.http.connection import HttpConnection
@@ -293,7 +293,7 @@ def test_the_core_reads_keys_as_we_do(more: bytes) -> None:
     node.call("MSET", "text", 'a "b"', "a/b.c:d-e_f", "v", "bytes", b"\xff")
     node.call("SET", "volatile", "v", "PX", 5500)
     node.call("LPUSH", "list", "v")
-    ours, theirs = socket.socketpair()
+    ours, theirs = sockets.open_pair()
     theirs.settimeout(60)
     plane.add(ours, Client(node).connection)
     keys = b"text text a/b.c:d-e_f none bytes volatile list te%78t text? text".split()

@@ -1,7 +1,6 @@
 """Clients are served while trio has nothing to do, and its tasks when they have."""
 
 import socket
-import sys
 import threading
 from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
@@ -10,13 +9,12 @@ from time import monotonic_ns
 import pytest
 import trio
 
+from clustrio.node.platforms import sockets
 from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.clients.idle import IdleClock
 
 from ...support.waiting import PATIENCE_S
 from ..harness import MemoryNode
-
-pytestmark = pytest.mark.skipif(sys.platform != "linux", reason="trio sleeps by itself there")
 
 
 class Steps(trio.abc.Instrument):
@@ -42,7 +40,7 @@ def serve(
     task: Callable[[], Awaitable[None]] = trio.lowlevel.checkpoint,
 ) -> None:
     """Run a client in a thread, and its server in trio beside a task."""
-    ours, theirs = socket.socketpair()
+    ours, theirs = sockets.open_pair()
 
     async def run() -> None:
         async with trio.open_nursery() as nursery:
@@ -62,6 +60,8 @@ def ping(server: socket.socket) -> None:
 
 
 def test_requests_do_not_wake_trio(plane: DataPlane) -> None:
+    if plane.epoll < 0:
+        pytest.skip("without epoll, trio sleeps by itself")
     steps = Steps()
 
     def ask(server: socket.socket) -> None:
@@ -129,7 +129,7 @@ def test_what_python_starts_runs_at_once(plane: DataPlane) -> None:
 
 async def test_a_task_that_a_client_waits_for_goes_on_after_each_pass(plane: DataPlane) -> None:
     passes: list[None] = []
-    ours, theirs = socket.socketpair()
+    ours, theirs = sockets.open_pair()
     with ours, theirs:
         theirs.send(b"never read")
         plane.add_reader(ours.fileno(), lambda: passes.append(None))
@@ -178,7 +178,7 @@ def test_without_clients_there_is_always_a_gap(
 def test_clients_without_a_gap_go_first_until_a_chore_is_due(plane: DataPlane) -> None:
     chore = plane.machine.chores.add("test", lambda _: True, int, high_backlog=1, share=0.1)
     passes: list[None] = []
-    ours, theirs = socket.socketpair()
+    ours, theirs = sockets.open_pair()
     with ours, theirs:
         theirs.send(b"never read")
         plane.add_reader(ours.fileno(), lambda: passes.append(None))
@@ -191,7 +191,7 @@ def test_clients_without_a_gap_go_first_until_a_chore_is_due(plane: DataPlane) -
 
 def test_no_chore_runs_in_the_middle_of_a_script(plane: DataPlane) -> None:
     chore = plane.machine.chores.add("test", lambda _: False, int, high_backlog=1)
-    ours, theirs = socket.socketpair()
+    ours, theirs = sockets.open_pair()
     with theirs:
         chore.wake()
         plane.serve_while_busy(plane.add(ours))
@@ -210,7 +210,7 @@ def test_a_callback_runs_after_its_pass_and_ends_the_slice(plane: DataPlane) -> 
         return b"+OK\r\n"
 
     plane.machine.gate.commands[b"ECHO"].function = echo
-    ours, theirs = socket.socketpair()
+    ours, theirs = sockets.open_pair()
     with theirs:
         plane.add(ours)
         theirs.sendall(b"*2\r\n$4\r\nECHO\r\n$1\r\nx\r\n" * 2)

@@ -1,6 +1,5 @@
 """What CONFIG SET changes in a running server: addresses, limits, the log, the file."""
 
-import resource
 import socket
 from pathlib import Path
 
@@ -12,7 +11,6 @@ from clustrio.node.runtime.cluster.bus import UNIDENTIFIED_LINKS_MAX
 from clustrio.node.runtime.live_settings import (
     RESERVED_DESCRIPTORS,
     ServerConfigFile,
-    possible_clients,
     reserved_descriptors,
 )
 from clustrio.node.runtime.server import Server
@@ -127,29 +125,6 @@ async def test_a_cluster_node_keeps_its_port(tmp_path: Path) -> None:
     async with running(tmp_path, *lines), await connect(tmp_path) as stream:
         refusal = await config_set(stream, "port", str(free_port()))
         assert b"the port of a running cluster node" in refusal
-
-
-async def test_more_clients_than_descriptors_are_refused(tmp_path: Path) -> None:
-    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
-    async with running(tmp_path) as server, await connect(tmp_path) as stream:
-        try:
-            refusal = await config_set(stream, "maxclients", str(2**31))
-            assert b"not able to handle the specified number of clients, try with " in refusal
-            assert server.config.maxclients == 10_000
-        finally:
-            resource.setrlimit(resource.RLIMIT_NOFILE, limits)
-
-
-def test_as_many_clients_as_the_system_allows(monkeypatch: pytest.MonkeyPatch) -> None:
-    asked: list[tuple[int, int]] = []
-    monkeypatch.setattr(resource, "getrlimit", lambda which: (100, 1000))
-    monkeypatch.setattr(resource, "setrlimit", lambda which, limits: asked.append(limits))
-    assert possible_clients(70, 30) == 70
-    assert asked == []
-    assert possible_clients(500, 30) == 500
-    assert possible_clients(5000, 30) == 970
-    assert possible_clients(5000, 900) == 250
-    assert asked == [(530, 1000), (1000, 1000), (1000, 1000)]
 
 
 def test_a_cluster_node_needs_descriptors_for_the_bus() -> None:

@@ -1,6 +1,5 @@
 """The stream of a primary, read by the data plane in its passes."""
 
-import socket
 from collections.abc import Iterator
 from random import Random
 
@@ -12,6 +11,7 @@ from clustrio.node.data.digest import data_digest
 from clustrio.node.formats.rdb import RdbLayout, SnapshotFacts
 from clustrio.node.persistence.replay import ReplayError
 from clustrio.node.persistence.snapshot import Snapshot
+from clustrio.node.platforms import sockets
 from clustrio.node.replication.replica import LinkError
 from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.replication.primary_stream import DirectReader, StreamApplier
@@ -29,7 +29,7 @@ class Replica:
         self.machine = self.node.machine
         self.plane = DataPlane(self.machine)
         replication = follow(self.node, 0)
-        self.link, self.primary = socket.socketpair()
+        self.link, self.primary = sockets.open_pair()
         self.link.setblocking(False)
         self.session = self.machine.connect("10.0.0.1:7000", "")
         self.acks: list[int] = []

@@ -2,7 +2,6 @@
 
 import errno
 import os
-import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
@@ -21,6 +20,7 @@ from clustrio.node.runtime.server import Server
 from clustrio.node.runtime.system.disk import Disk
 
 from ...support.faulty_disk import FaultyDisk
+from ...support.platforms import IS_LINUX
 from ..harness import MemoryNode
 from .test_server import ask, connect, running
 
@@ -225,7 +225,7 @@ async def test_a_disk_that_fails_is_named_and_costs_no_data(
     assert not [name for name in os.listdir(tmp_path) if name.endswith(".rdb")]
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="elsewhere 127.0.0.2 is no address of ours")
+@pytest.mark.skipif(not IS_LINUX, reason="elsewhere 127.0.0.2 is no address of ours")
 def damaged(snapshot: bytes, how: str) -> bytes:
     if how == "a bit":
         middle = len(snapshot) // 2

@@ -1,4 +1,4 @@
-"""A server on real sockets: unix sockets in a temporary directory, no port to fight over."""
+"""A server on real sockets: a Unix socket in a temporary directory, or a port that is free."""
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -9,18 +9,33 @@ import trio
 import trio.testing
 
 from clustrio.node.config import Config
+from clustrio.node.platforms import sockets
 from clustrio.node.runtime.server import Server, until_tick
 from clustrio.node.runtime.system.disk import Disk
 from clustrio.node.runtime.system.log import RedisLog
 
+from ...support.platforms import IS_LINUX
+
+#: The ports that replace Unix sockets. Windows has none, and `tmp_path` is too long on macOS.
+_ports: dict[Path, int] = {}
+
+
+def open_server(config: Config, log: RedisLog, tmp_path: Path, disk: Disk | None = None) -> Server:
+    """Return a listening server that `connect` can reach, regardless of its `port`."""
+    if IS_LINUX:
+        config.load(f"unixsocket {tmp_path / 's'}\nunixsocketperm 700")
+    server = Server(config, log, disk=disk)
+    if not IS_LINUX:
+        server.listeners.append(sockets.listen_tcp("127.0.0.1", 0, 128))
+        _ports[tmp_path] = server.listeners[0].getsockname()[1]
+    server.open_listeners()
+    return server
+
 
 def make_server(tmp_path: Path, *lines: str, disk: Disk | None = None) -> Server:
     config = Config()
-    path = tmp_path / "s"
-    config.load("\n".join((f"port 0\nunixsocket {path}\nunixsocketperm 700\nsave ''", *lines)))
-    server = Server(config, RedisLog(str(tmp_path / "log")), disk=disk)
-    server.open_listeners()
-    return server
+    config.load("\n".join(("port 0\nsave ''", *lines)))
+    return open_server(config, RedisLog(str(tmp_path / "log")), tmp_path, disk)
 
 
 @asynccontextmanager
@@ -51,6 +66,8 @@ async def send_for_ever(stream: trio.SocketStream, data: bytes) -> None:
 
 
 async def connect(tmp_path: Path) -> trio.SocketStream:
+    if not IS_LINUX:
+        return await sockets.connect("127.0.0.1", _ports[tmp_path])
     return await trio.open_unix_socket(str(tmp_path / "s"))
 
 
@@ -171,6 +188,7 @@ async def test_the_pure_python_core_logs_a_warning(
     assert "install a C compiler" in (tmp_path / "log").read_text()
 
 
+@pytest.mark.skipif(not IS_LINUX, reason="elsewhere, the server has no Unix socket")
 async def test_an_orderly_end_removes_the_socket_and_says_goodbye(tmp_path: Path) -> None:
     async with running(tmp_path) as server:
         pass

@@ -1,7 +1,5 @@
 """The talk of a source with its target: pieces that follow answers within a pass."""
 
-import select
-import socket
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 
@@ -12,10 +10,12 @@ import trio.testing
 
 from clustrio.node.migration.exports import PIECE_BYTES
 from clustrio.node.migration.jobs import JobState, Operation, SlotJob
+from clustrio.node.platforms import sockets
 from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.cluster import slot_link
 from clustrio.node.runtime.cluster.slot_link import LinkLostError, SlotLink, SlotLinkError
 
+from ...support.platforms import is_readable
 from ..harness import MemoryNode
 
 Piece = list[bytes]
@@ -31,7 +31,7 @@ class Source:
 
     def __init__(self) -> None:
         self.plane = DataPlane(MemoryNode().machine)
-        self.end, self.target = socket.socketpair()
+        self.end, self.target = sockets.open_pair()
         self.target.settimeout(30)
         self.reader = hiredis.Reader()
         self.job = job()
@@ -66,7 +66,7 @@ class Source:
         return words
 
     def hears_nothing(self) -> bool:
-        return not self.reader.has_data() and not select.select([self.target], [], [], 0)[0]
+        return not self.reader.has_data() and not is_readable(self.target.fileno())
 
     def answer(self, line: bytes = b"+OK") -> None:
         self.target.sendall(line + b"\r\n")
@@ -177,6 +177,7 @@ async def test_a_target_that_goes_away(source: Source) -> None:
     assert [type(failure) for failure in source.failures] == [LinkLostError]
 
 
+@pytest.mark.posix  # Only a Unix socket fails on the first write after its peer has closed.
 async def test_a_target_that_goes_away_unheard(source: Source) -> None:
     source.pieces = pieces(3)
     source.target.close()

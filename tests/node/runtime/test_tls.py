@@ -86,10 +86,11 @@ async def running(
     tmp_path: Path, certificates: Certificates, port: int, *lines: str
 ) -> AsyncIterator[Server]:
     config = Config()
-    own = (f"port 0\nunixsocket {tmp_path / 's'}\nbind 127.0.0.1\ntls-port {port}\nsave ''",)
+    own = (f"port 0\nbind 127.0.0.1\ntls-port {port}\nsave ''",)
     config.load("\n".join((*own, *certificates.lines(), *lines)))
-    server = Server(config, RedisLog(str(tmp_path / "log"), level="verbose"))
-    server.open_listeners()
+    server = test_server.open_server(
+        config, RedisLog(str(tmp_path / "log"), level="verbose"), tmp_path
+    )
     async with trio.open_nursery() as nursery:
         nursery.start_soon(server.run)
         yield server
@@ -158,7 +159,7 @@ async def test_clients_are_served(
         async with await connect(port, context) as stream:
             assert await ask(stream, b"SET k v\r\nGET k\r\n", 12) == b"+OK\r\n$1\r\nv\r\n"
             assert await ask(stream, b"QUIT\r\nPING\r\n", 100) == b"+OK\r\n"
-        async with await trio.open_unix_socket(str(tmp_path / "s")) as plain:
+        async with await test_server.connect(tmp_path) as plain:
             assert await ask(plain, b"GET k\r\n", 7) == b"$1\r\nv\r\n"
         assert len(server.tls.handshakes) == 0
 

@@ -1,16 +1,17 @@
 """Work in threads, whose results the loop gets."""
 
-import os
-import select
 import threading
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
+from unittest.mock import patch
 
 import pytest
 
+from clustrio.node.platforms import sockets
 from clustrio.node.runtime.system.threads import Threads
 
+from ...support.platforms import is_readable
 from ...support.waiting import PATIENCE_S
 
 
@@ -24,7 +25,7 @@ class Plane:
         assert descriptor == self.descriptor
 
     def run_pass(self) -> None:
-        assert select.select([self.descriptor], [], [], PATIENCE_S)[0]
+        assert is_readable(self.descriptor, PATIENCE_S)
         self.on_readable()
 
 
@@ -51,8 +52,8 @@ def test_a_long_script_may_have_picked_up_a_result_in_the_same_pass(
     (plane, threads), seen = pool, list[Any]()
     threads.begin(int, lambda *outcome: seen.append(outcome))
     plane.run_pass()
-    os.set_blocking(plane.descriptor, False)  # Instead of waiting forever, it would fail.
-    plane.on_readable()
+    with patch.object(sockets, "read", side_effect=AssertionError("this would block forever")):
+        plane.on_readable()
     assert seen == [(0, None)]
 
 
