@@ -1,7 +1,6 @@
 """Known flaws outside of commands: listeners, files, the bus, replication, TLS."""
 
 import contextlib
-import resource
 import socket
 import ssl
 import stat
@@ -16,6 +15,7 @@ import trustme
 from clustrio.tools.local.ports import BUS_OFFSET, reserve_port
 
 from ..gossip.test_wire import REJECTED, with_length
+from ..support.platforms import IS_LINUX, few_descriptors
 from ..support.raw import RawClient, encode_command, integer, simple
 from ..support.servers import ServerProcess, client_of, start_clustrio
 from ..support.waiting import PATIENCE_S, wait_for
@@ -32,6 +32,7 @@ def is_served(server: ServerProcess) -> bool:
         return False
 
 
+@pytest.mark.posix
 @checks("2023-45145")
 def test_nobody_gets_through_the_unix_socket_too_early(tmp_path: Path) -> None:
     path = tmp_path / "socket"
@@ -41,24 +42,22 @@ def test_nobody_gets_through_the_unix_socket_too_early(tmp_path: Path) -> None:
     assert modes == [0o700]
 
 
+@pytest.mark.skipif(not IS_LINUX, reason="changes the limits of another process")
 @checks("2025-48367")
 def test_errors_of_accept_pass_by() -> None:
     with start_clustrio() as server:
-        used = len(list(Path(f"/proc/{server.pid}/fd").iterdir()))
-        before = resource.prlimit(server.pid, resource.RLIMIT_NOFILE)
-        resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (used + 3, before[1]))
-        crowd = [server.connect() for _ in range(30)]
-        for each in crowd:
-            each.sendall(b"PING\r\n")
-        answered = 0
-        for each in crowd:
-            each.settimeout(0.1)
-            with contextlib.suppress(OSError):
-                answered += each.recv(16) == b"+PONG\r\n"
-        assert answered < len(crowd)
-        for each in crowd:
-            each.close()
-        resource.prlimit(server.pid, resource.RLIMIT_NOFILE, before)
+        with few_descriptors(server.pid, 3):
+            crowd = [server.connect() for _ in range(30)]
+            for each in crowd:
+                each.sendall(b"PING\r\n")
+            answered = 0
+            for each in crowd:
+                each.settimeout(0.1)
+                with contextlib.suppress(OSError):
+                    answered += each.recv(16) == b"+PONG\r\n"
+            assert answered < len(crowd)
+            for each in crowd:
+                each.close()
         wait_for(lambda: is_served(server))
         assert server.is_running()
 

@@ -8,6 +8,9 @@ import os
 import select
 import signal
 import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
 from typing import Final
 
 IS_WINDOWS: Final = sys.platform == "win32"
@@ -32,3 +35,16 @@ else:
 def is_readable(descriptor: int, timeout_s: float = 0) -> bool:
     """Return whether a socket has input, or gets some within the timeout."""
     return bool(select.select([descriptor], [], [], timeout_s)[0])
+
+
+@contextmanager
+def few_descriptors(pid: int, spare: int) -> Iterator[None]:
+    """Let another process open only `spare` more descriptors. This requires Linux."""
+    assert sys.platform == "linux"
+    import resource
+
+    used = len(list(Path(f"/proc/{pid}/fd").iterdir()))
+    before = resource.prlimit(pid, resource.RLIMIT_NOFILE)
+    resource.prlimit(pid, resource.RLIMIT_NOFILE, (used + spare, before[1]))
+    yield
+    resource.prlimit(pid, resource.RLIMIT_NOFILE, before)

@@ -1,9 +1,7 @@
 """A node that runs out of file descriptors goes on, and says so without flooding its log."""
 
 import contextlib
-import resource
 import socket
-from pathlib import Path
 from time import monotonic, sleep
 
 import pytest
@@ -11,28 +9,27 @@ import pytest
 from clustrio.gossip.limits import BUS_PORT_OFFSET
 from clustrio.tools.local.server_process import CLUSTRIO, ServerProcess
 
+from ...support.platforms import IS_LINUX, few_descriptors
 from ...support.raw import simple
 from ...support.servers import client_of, start_clustrio
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.posix]
 
 WATCHED_S = 2.0
 
 
+@pytest.mark.skipif(not IS_LINUX, reason="changes the limits of another process")
 def test_the_log_says_it_once_a_second() -> None:
     with start_clustrio() as server, client_of(server) as client, contextlib.ExitStack() as crowd:
-        used = len(list(Path(f"/proc/{server.pid}/fd").iterdir()))
-        before = resource.prlimit(server.pid, resource.RLIMIT_NOFILE)
-        resource.prlimit(server.pid, resource.RLIMIT_NOFILE, (used + 3, before[1]))
-        started = monotonic()
-        for _ in range(20):
-            crowd.enter_context(server.connect())
-        while monotonic() - started < WATCHED_S:
-            assert client.call("PING") == simple("PONG")
-            sleep(0.05)
-        complaints = server.log().count("Too many open files")
-        assert 1 <= complaints <= monotonic() - started + 1
-        resource.prlimit(server.pid, resource.RLIMIT_NOFILE, before)
+        with few_descriptors(server.pid, 3):
+            started = monotonic()
+            for _ in range(20):
+                crowd.enter_context(server.connect())
+            while monotonic() - started < WATCHED_S:
+                assert client.call("PING") == simple("PONG")
+                sleep(0.05)
+            complaints = server.log().count("Too many open files")
+            assert 1 <= complaints <= monotonic() - started + 1
         crowd.close()
         with client_of(server) as late:
             assert late.call("PING") == simple("PONG")

@@ -25,6 +25,8 @@ from clustrio.tools.local.ports import reserve_port
 
 pytestmark = pytest.mark.slow
 
+from . import test_server
+
 Stream = trio.SSLStream[trio.SocketStream]
 
 

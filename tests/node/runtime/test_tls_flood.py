@@ -5,20 +5,19 @@ what else the machine does. The goal is a p99 within 3 times that of a quiet ser
 """
 
 import contextlib
-import resource
 import socket
 import ssl
 import statistics
-import sys
 import threading
-from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
 import trustme
 
+from clustrio.node.platforms import sockets
 from clustrio.tools.local.ports import reserve_port
 
+from ...support.platforms import IS_LINUX
 from ...support.raw import RawClient, simple
 from ...support.servers import ServerProcess, start_clustrio
 
@@ -32,14 +31,10 @@ _SLACK_MS = 5.0
 
 
 @pytest.fixture
-def descriptors() -> Iterator[None]:
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+def descriptors() -> None:
     wanted = _CROWD + 500
-    if hard != resource.RLIM_INFINITY and hard < wanted:
-        pytest.skip(f"needs {wanted} descriptors, and may have {hard}")
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, wanted), hard))
-    yield
-    resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
+    if (possible := sockets.raise_descriptor_limit(wanted)) < wanted:
+        pytest.skip(f"needs {wanted} descriptors, and may have {possible}")
 
 
 def _hello() -> bytes:
@@ -100,7 +95,7 @@ def _measure(server: ServerProcess, port: int, hello: bytes, plain: bool) -> tup
     return quiet_ms, busy_ms
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="reads the server's work from /proc")
+@pytest.mark.skipif(not IS_LINUX, reason="reads the server's work from /proc")
 @pytest.mark.parametrize("plain", [True, False], ids=["plain", "tls"])
 @pytest.mark.usefixtures("descriptors")
 def test_a_flood_of_half_done_handshakes_is_hardly_felt(tmp_path: Path, plain: bool) -> None:
