@@ -23,9 +23,9 @@ from clustrio.node.runtime.system.log import RedisLog
 from clustrio.node.runtime.system.tls import TlsSetupError, make_contexts
 from clustrio.tools.local.ports import reserve_port
 
-pytestmark = pytest.mark.slow
-
 from . import test_server
+
+pytestmark = pytest.mark.slow
 
 Stream = trio.SSLStream[trio.SocketStream]
 
