@@ -249,7 +249,7 @@ def test_the_time_limit_interrupts_no_command_but_ends_all_further_calls() -> No
         session.db.set(args[1], args[2])
         if args[2] == b"3":
             guard._late = THREAD_STATE.running.number
-            guard._on_signal(0, sys._getframe())
+            guard._on_signal(sys._getframe())
         session.db.changed(args[1], "$", b"set")
         return b"+OK\r\n"
 

@@ -75,7 +75,7 @@ def test_the_time_limit_does_not_interrupt_an_update(monkeypatch: pytest.MonkeyP
 
     def add_slowly(self: TextColumn, documents: Any) -> None:
         guard._late = THREAD_STATE.running.number
-        guard._on_signal(0, sys._getframe())
+        guard._on_signal(sys._getframe())
         add(self, documents)
 
     monkeypatch.setattr(TextColumn, "add", add_slowly)
@@ -90,7 +90,7 @@ def test_the_time_limit_does_not_lose_a_word_while_it_is_stemmed(
     def stem_slowly(word: str) -> str:
         if word == "running":
             guard._late = THREAD_STATE.running.number
-            guard._on_signal(0, sys._getframe())
+            guard._on_signal(sys._getframe())
         return stem_of(word)
 
     _create(node)
