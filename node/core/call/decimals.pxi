@@ -1,6 +1,7 @@
 """Parse and format floating-point numbers, and add them as INCRBYFLOAT does."""
 
 from libc.math cimport INFINITY, copysign, fabs, floor, frexp
+from libc.stdio cimport snprintf
 
 from ..values.numbers import parse_float
 

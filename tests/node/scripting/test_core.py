@@ -13,6 +13,7 @@ from ..harness import MemoryNode, unobserved_node
 _GET = "return redis.call('GET', KEYS[1])"
 
 
+@pytest.mark.posix  # The Windows wheels of lupa don't export Lua's C API.
 @pytest.mark.skipif(not IS_COMPILED, reason="there is no compiled core")
 @pytest.mark.parametrize("is_logged", [False, True])
 def test_usual_scripts_and_transactions_stay_in_the_core(
