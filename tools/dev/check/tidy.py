@@ -40,6 +40,10 @@ _LEFTOVER: Final = re.compile(r"\b(" + "TO" + r"DO|FIX" + r"ME)\b")
 _MACHINE_PATH: Final = re.compile(r"(?<![\w.:/])/(?:work|home|root|Users)/\w")
 #: The functions with which tests wait for other processes.
 _WAITING_FILE: Final = "tests/support/waiting.py"
+_NOT_SHIPPED: Final = ("docs/", "tests/", "tools/dev/")
+_TEXT_FLAGS: Final = ("text", "universal_newlines")
+_OPENERS: Final = ("open", "fdopen", "TemporaryFile", "NamedTemporaryFile")
+_TEXT_MODE: Final = re.compile(r"'[rwax][t+]*'")
 _WORD: Final = re.compile(r"[^\W\d]\w*")
 #: Cython's syntax for the C name of a struct member.
 _NAME_IN_C: Final = re.compile(r'(?<=\w) "\w+"$')
@@ -164,6 +168,34 @@ def silent_except(source: Source) -> Iterator[Violation]:
             yield Violation(source.path, node.lineno, f"drops {caught}: name the error, or report")
 
 
+def default_encodings(source: Source) -> Iterator[Violation]:
+    """Report text I/O in shipped code that uses the default encoding, a legacy one on Windows."""
+    if source.path.startswith(_NOT_SHIPPED):
+        return
+    for node in walk(source.tree):
+        if isinstance(node, ast.Call) and _uses_default_encoding(node):
+            yield Violation(source.path, node.lineno, 'default encoding: pass encoding="utf-8"')
+
+
+def _uses_default_encoding(call: ast.Call) -> bool:
+    keywords = {each.arg: each.value for each in call.keywords}
+    if "encoding" in keywords:
+        return False
+    if any(ast.unparse(keywords.get(name, ast.Constant(0))) == "True" for name in _TEXT_FLAGS):
+        return True
+    function = ast.unparse(call.func)
+    name = function.rpartition(".")[2]
+    if name in ("read_text", "write_text"):
+        return function != name and len(call.args) == (name == "write_text")
+    if name not in _OPENERS:
+        return False
+    place = 1 if function in ("open", "os.fdopen") else 0
+    mode = keywords.get("mode") or next(iter(call.args[place:]), None)
+    if mode is None:
+        return place == 1
+    return _TEXT_MODE.fullmatch(ast.unparse(mode)) is not None
+
+
 def foreign_parts(source: Source) -> Iterator[Violation]:
     """Report assignments to another object's nested attributes. Increments are allowed."""
     if not source.path.startswith("node/"):
@@ -206,6 +238,7 @@ LAWS: Final[Sequence[Law]] = (
     machine_paths,
     notes_on_attributes,
     silent_except,
+    default_encodings,
     foreign_parts,
     sleeping_tests,
 )
