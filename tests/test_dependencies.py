@@ -75,7 +75,9 @@ def test_nothing_is_declared_that_is_not_imported() -> None:
 
 def test_one_extra_has_all_that_errors_of_servers_ask_for() -> None:
     texts = [path.read_text() for path in (ROOT / "node").rglob("*.py")]
-    wanted = {name for text in texts for name in re.findall(r"install 'clustrio\[(\w+)\]", text)}
+    wanted = {
+        name for text in texts for name in re.findall(r"install ['\"]clustrio\[(\w+)\]", text)
+    }
     for_users = EXTRAS.keys() - {"all", "dev", "release"}
     assert wanted <= for_users
     assert EXTRAS["all"] == [f"clustrio[{','.join(sorted(for_users))}]"]

@@ -64,7 +64,7 @@ class Bucket:
             import obstore
         except ImportError:
             raise AdminError(
-                f"{url} requires the object storage client library", "pip install 'clustrio[cloud]'"
+                f"{url} requires the object storage client library", 'pip install "clustrio[cloud]"'
             ) from None
         self._url = url.rstrip("/")
         self._failures = (obstore.exceptions.BaseError, OSError, ValueError)

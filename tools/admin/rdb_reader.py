@@ -15,6 +15,7 @@ from ...node.formats.rdb import (
 from ...node.formats.rdb.metadata import METADATA_FIELD, read_metadata_untrusted
 from ...node.formats.rdb.payload import encode_module_body
 from ...node.formats.rdb.values_read import ReadValue
+from ...node.platforms import shell
 from ...slots.hashing import key_slot
 from ...slots.slotset import SlotSet
 from .failures import AdminError
@@ -85,7 +86,8 @@ class Snapshot(SnapshotSink):
         except OSError as failure:
             raise AdminError(f"{self.path}: {failure.strerror}", "use another backup") from None
         except CorruptSnapshotError as failure:
-            way_out = f"inspect it with 'clustrio dump --check {self.path}'; use another backup"
+            check = shell.join(["clustrio", "dump", "--check", str(self.path)])
+            way_out = f"inspect it with '{check}'; use another backup"
             raise AdminError(f"{self.path} is corrupt: {failure}", way_out) from None
         yield self._take()
         if self._expected_count not in (None, self.count):

@@ -17,6 +17,7 @@ from typing import Any, Final
 from attrs import frozen
 
 from ...node.config import Config, ConfigError
+from ...node.config.syntax import represent
 from ...node.runtime.extensions.files import load_extensions
 from ...node.runtime.extensions.source_worker import Finish, finisher
 from ...node.sources.declaring import DECLARED, SourceFunction, find
@@ -112,7 +113,7 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
 def _sources_of(file: str) -> Sequence[SourceFunction[..., Any]]:
     config = Config()
     try:
-        config.load(f'extension "{file}"')
+        config.load(f"extension {represent(str(file))}")
         load_extensions(config, os.getcwd())
     except ConfigError as failure:
         raise UsageError(str(failure)) from None

@@ -85,7 +85,7 @@ def make_parser() -> argparse.ArgumentParser:
     choice = instead.add_mutually_exclusive_group().add_argument
     choice("--print", action="store_true", help="print the overview")
     choice("--show", metavar="KEY", help="print a key's metadata and the first part of its value")
-    choice("--find", metavar="PATTERN", help="print keys that match a pattern, such as 'user:*'")
+    choice("--find", metavar="PATTERN", help='print keys that match a pattern, such as "user:*"')
     add_connection(parser)
     add_output(parser)
     parser.set_defaults(connect_timeout=PATIENCE_S)

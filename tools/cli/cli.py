@@ -154,7 +154,7 @@ def _talk(address: Address, access: Access, options: argparse.Namespace) -> int:
         if options.scan:
             if options.command:
                 raise UsageError(
-                    "--scan can't be combined with a command; filter keys with --pattern 'user:*'"
+                    '--scan can\'t be combined with a command; filter keys with --pattern "user:*"'
                 )
             pattern = options.pattern.encode(errors="surrogateescape")
             return 0 if session.scan([b"MATCH", pattern, b"COUNT", b"%d" % options.count]) else 1

@@ -4,7 +4,7 @@ import argparse
 import re
 import sys
 from collections.abc import Sequence
-from contextlib import closing
+from contextlib import chdir, closing
 from tempfile import TemporaryDirectory
 from typing import Final
 
@@ -91,7 +91,8 @@ def _serve(port: int, seeds: Sequence[Address], access: Access, one_slot: OneSlo
     database_count = _learn(topology, seeds, access)
     if not database_count:
         return 1
-    with TemporaryDirectory(prefix="clustrio-proxy-") as directory:
+    # Leave the directory before removing it, because Windows can't remove a working directory.
+    with TemporaryDirectory(prefix="clustrio-proxy-") as directory, chdir(directory):
         server = open_proxy(port, topology, database_count, access, directory, one_slot)
         host, port = server.listeners[0].getsockname()
         print(f"Listening on {host}:{port}, acting as a standalone server. Press Ctrl-C to stop.")

@@ -11,6 +11,7 @@ from typing import Final
 
 from ...node.client.topology import Topology
 from ...node.config import Config
+from ...node.config.syntax import represent
 from ...node.dispatch.checks import Check, Forward
 from ...node.dispatch.registry import Command, CommandSpec, Flag, Trait
 from ...node.dispatch.session import Session
@@ -102,7 +103,7 @@ def open_proxy(
     contexts = _contexts(access)
     config = Config(DiskFiles(), directory=os.getcwd())
     config.load(
-        f'dir "{directory}"\nsave ""\nport 0\nbind {_HOST}\nloglevel warning\n'
+        f'dir {represent(directory)}\nsave ""\nport 0\nbind {_HOST}\nloglevel warning\n'
         f"databases {database_count}\ncluster-node-timeout {int(access.timeout_s * 1000)}\n"
     )
     log = RedisLog(config.logfile, config.loglevel)

@@ -121,7 +121,7 @@ def _expression(pattern: bytes, ignores_case: bool) -> _Test:
     try:
         import re2
     except ImportError:
-        raise Error("ARGREP with RE needs google-re2: pip install 'clustrio[arrays]'") from None
+        raise Error('ARGREP with RE needs google-re2: pip install "clustrio[arrays]"') from None
     options = re2.Options()
     options.encoding, options.case_sensitive = re2.Options.Encoding.LATIN1, not ignores_case
     options.dot_nl, options.never_capture, options.log_errors = True, True, False

@@ -63,7 +63,7 @@ def _pattern(text: str) -> tuple[Any, int]:
         import re2
     except ImportError:
         raise Error(
-            "regular expressions in paths need google-re2: pip install 'clustrio[json]'"
+            'regular expressions in paths need google-re2: pip install "clustrio[json]"'
         ) from None
     options = re2.Options()
     options.log_errors = False

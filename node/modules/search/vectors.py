@@ -26,7 +26,7 @@ def prepare_vectors() -> None:
     except ImportError:
         raise Error(
             "without the compiled core, fields of vectors need numpy: "
-            "pip install 'clustrio[search]'"
+            'pip install "clustrio[search]"'
         ) from None
 
 

@@ -28,7 +28,7 @@ _WORD_BITS: Final = 64
 def need_numpy() -> None:
     """Raise Error if NumPy isn't installed."""
     if np is None:
-        raise Error("vector sets need numpy on each node: pip install 'clustrio[vectors]'")
+        raise Error('vector sets need numpy on each node: pip install "clustrio[vectors]"')
 
 
 class Exact:

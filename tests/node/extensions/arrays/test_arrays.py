@@ -110,7 +110,7 @@ def test_without_re2_the_error_says_what_to_install(
 ) -> None:
     monkeypatch.setitem(sys.modules, "re2", None)
     assert node.call("ARGREP", "k", "-", "+", "RE", "a") == Failure(
-        "ERR ARGREP with RE needs google-re2: pip install 'clustrio[arrays]'"
+        'ERR ARGREP with RE needs google-re2: pip install "clustrio[arrays]"'
     )
 
 

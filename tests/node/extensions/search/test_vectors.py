@@ -114,7 +114,7 @@ def test_only_the_plain_core_needs_numpy(monkeypatch: pytest.MonkeyPatch) -> Non
     assert distances(node, "*=>[KNN 1 @v $q AS d]", packed(0, 0)) == {b"a": 25}
     monkeypatch.setattr(vectors, "Vectors", plain.Vectors)
     words = "FT.CREATE k SCHEMA v VECTOR FLAT 6 TYPE FLOAT32 DIM 2 DISTANCE_METRIC L2"
-    assert node.call(*words.split()).endswith("need numpy: pip install 'clustrio[search]'")
+    assert node.call(*words.split()).endswith('need numpy: pip install "clustrio[search]"')
 
 
 # --- FT.HYBRID -----------------------------------------------------------------------------------

@@ -185,5 +185,5 @@ def test_without_numpy_the_error_says_what_to_install(
     monkeypatch.setattr(encodings, "np", missing)
     reply = node.call("VADD", "k", "VALUES", 1, 1, "a")
     assert reply == Failure(
-        "ERR vector sets need numpy on each node: pip install 'clustrio[vectors]'"
+        'ERR vector sets need numpy on each node: pip install "clustrio[vectors]"'
     )
