@@ -14,13 +14,15 @@ ROOT = Path(clustrio.__file__).parent
 #: A separate process, because some modules register commands when they are imported.
 IMPORT_ALL = """
 import importlib, sys, traceback
-import django.conf
-django.conf.settings.configure()
 for name in sys.stdin.read().split():
     try:
         importlib.import_module(name)
     except Exception as failure:
-        print(name, "".join(traceback.format_exception(failure, limit=-1)))
+        is_optional = isinstance(failure, ModuleNotFoundError) and failure.name in (
+            "django", "flask_caching", "numpy"
+        )
+        if not is_optional:
+            print(name, "".join(traceback.format_exception(failure, limit=-1)))
 """
 SHOW_HELP = """
 from clustrio.tools.completion import all_parsers

@@ -120,15 +120,22 @@ class Shell:
                 reply = self.client.read()
         except KeyboardInterrupt:
             # A subscribed connection cannot be reused, so the next command gets a new one.
-            self.client.close()
+            self._abandon()
         return True
+
+    def _abandon(self) -> None:
+        """Close the connection after Ctrl-C."""
+        self.client.close()
+        if sys.stdout.isatty():
+            # The terminal has echoed "^C", and the prompt must start at the beginning of a line.
+            print()
 
     def attempt(self, line: str) -> None:
         """Run a line at the prompt, handling Ctrl-C and connection errors without exiting."""
         try:
             self.run_line(line)
         except KeyboardInterrupt:
-            self.client.close()
+            self._abandon()
         except (CannotConnectError, OSError) as failure:
             if self.client.transaction:
                 print("(error) the connection was lost during the transaction")
