@@ -229,10 +229,6 @@ for _ in range(50):
         """Split a command line into arguments. Backslashes are part of paths."""
         return shlex.split(text.replace("\\", "\\\\"))
 
-    def quote_argument(text: str) -> str:
-        """Quote an argument for a command that the user will type."""
-        return subprocess.list2cmdline([text])
-
     class _Leash:
         """Kills a child and its descendants when it is closed, or when this process exits."""
 
@@ -306,10 +302,6 @@ n=0; while kill -s 0 $pid && [ $((n += 1)) -le {SAVE_TIMEOUT_S} ]; do sleep 1; d
     def split_command(text: str) -> list[str]:
         """Split a command line into arguments."""
         return shlex.split(text)
-
-    def quote_argument(text: str) -> str:
-        """Quote an argument for a command that the user will type."""
-        return shlex.quote(text)
 
     def _start_watcher(script: str, name: str, *, is_alone: bool) -> subprocess.Popen[bytes]:
         """Start a shell in a new process group. It reads EOF however this process exits."""

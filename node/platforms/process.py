@@ -281,5 +281,5 @@ def _read(path: Path) -> str:
     # Let other errors propagate. Running out of descriptors must not be mistaken for having no
     # limit.
     with suppress(FileNotFoundError, PermissionError):
-        return path.read_text(errors="surrogateescape")
+        return path.read_text("utf-8", errors="surrogateescape")
     return ""

@@ -145,14 +145,18 @@ def test_equal_values_on_both_ends_do_not(real: LocalCluster) -> None:
     assert_kept(real, {key: "value"})
 
 
-def _break_off(process: "subprocess.Popen[str]", seconds: float, number: signal.Signals) -> None:
+def _break_off(process: "subprocess.Popen[str]", seconds: float, number: int | None = None) -> None:
     try:
         process.wait(seconds)
     except subprocess.TimeoutExpired:
-        process.send_signal(number)
+        if number is None:
+            process.kill()
+        else:
+            process.send_signal(number)
     process.communicate(timeout=120)
 
 
+@pytest.mark.posix
 @pytest.mark.parametrize(
     ("cluster", "seed"), [("redis", 0), ("clustrio", 1), ("mixed", 2)], indirect=["cluster"]
 )
@@ -191,7 +195,7 @@ def test_a_killed_atomic_reshard_goes_on(seed: int) -> None:
         first, second = cluster.nodes[0].address, cluster.nodes[1].address
         words = ("reshard", first, "--to", second, "--slot-ranges", "0-2999", "--yes")
         for _ in range(2):
-            _break_off(start(*words), chance.uniform(0.3, 0.8), signal.SIGKILL)
+            _break_off(start(*words), chance.uniform(0.3, 0.8))
         done = admin(*words, "--method", "atomic", "--json").must().document
         assert done["slots_moved"] == done["slots_moved_atomically"]
         assert slots_of(cluster)[0] == 5461 - 3000

@@ -295,7 +295,7 @@ class Server:
                 environment.pop(name, None)
             # Don't share our stderr, or a program that reads it from a pipe would also wait for
             # this child.
-            errors = self._stack.enter_context(tempfile.TemporaryFile("w+"))  # noqa: SIM115
+            errors = self._stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
             process = self._stack.enter_context(
                 subprocess.Popen(
                     [sys.executable, "-m", "clustrio.tools", "browse", "--attached"],
@@ -303,7 +303,7 @@ class Server:
                     stdin=subprocess.PIPE,
                     stdout=subprocess.PIPE,
                     stderr=errors,
-                    text=True,
+                    encoding="utf-8",
                 )
             )
             self._stack.callback(process.terminate)
@@ -311,7 +311,8 @@ class Server:
             self._page = process.stdout.readline().strip() or None
             if self._page is None:
                 errors.seek(0)
-                raise LocalServerError(f"the data browser failed to start: {errors.read().strip()}")
+                reason = errors.read().decode(errors="replace").strip()
+                raise LocalServerError(f"the data browser failed to start: {reason}")
         return self._page
 
     def log(self) -> str:

@@ -19,7 +19,7 @@ from typing import Final
 
 from attrs import asdict, frozen
 
-from ...node.platforms import children, files
+from ...node.platforms import children, files, shell
 from .directories import MARK, node_directories
 
 DEFAULT_NAME: Final = "default"
@@ -190,5 +190,5 @@ def where_data_is(directory: str | Path) -> str:
     if not Path(directory).exists():
         return ""
     command = f"clustrio up{'' if node_directories(Path(directory)) else ' --single'}"
-    quoted = children.quote_argument(str(directory))
+    quoted = shell.quote(str(directory))
     return f"its data is in {directory}; to resume: {command} --dir {quoted}"

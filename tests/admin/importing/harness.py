@@ -4,7 +4,6 @@ import json
 import os
 import random
 import re
-import signal
 import threading
 import time
 from collections.abc import Iterator, Sequence
@@ -15,6 +14,7 @@ from typing import Any, Final
 
 import hiredis
 
+from clustrio.node.platforms import children
 from clustrio.tools.common.wire import Wire, connect
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.forks import forge
@@ -289,11 +289,11 @@ class Follower:
 
     @contextmanager
     def frozen(self) -> Iterator[None]:
-        self.process.send_signal(signal.SIGSTOP)
+        children.pause(self.process.pid)
         try:
             yield
         finally:
-            self.process.send_signal(signal.SIGCONT)
+            children.resume(self.process.pid)
 
     @property
     def errors(self) -> str:

@@ -1,7 +1,6 @@
 """`--follow`, `--finish` and `--verify` between single servers."""
 
 import random
-import signal
 from collections.abc import Iterator
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -9,6 +8,7 @@ from pathlib import Path
 import pytest
 import trustme
 
+from clustrio.node.platforms import children
 from clustrio.tools.admin.importing.marker import REQUEST_KEY, decode_untrusted
 from clustrio.tools.common.wire import Wire, connect
 from clustrio.tools.local.ports import reserve_port
@@ -146,7 +146,7 @@ def test_a_failed_finish_leaves_the_follower_running(
         call(source, "SET", "later", 1)
         follower.catch_up()
         assert sorted(call(target, "KEYS", "*")) == [b"later", _MARKER.encode()]
-        follower.process.send_signal(signal.SIGTERM)
+        assert children.stop(follower.process.pid)
         assert kind_of(follower.result()) == "interrupted"
         call(source, "RENAME", "later", "renamed")
         follower.start()
