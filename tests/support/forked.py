@@ -35,17 +35,24 @@ def fork_server(words: Sequence[str], directory: Path, log: IO[bytes]) -> Runnin
         return _start("clustrio.node.__main__", words, (nothing, log, log), directory)
 
 
+def start_command(
+    words: Sequence[str],
+    environment: Mapping[str, str],
+    files: tuple[IO[bytes], IO[bytes], IO[bytes]],
+) -> RunningProcess:
+    """Start `clustrio` with these words and standard streams."""
+    module = "clustrio.tests.support.whole_command" if IS_LINUX else "clustrio.tools.__main__"
+    return _start(module, words, files, environment=environment)
+
+
 def run_command(
     words: Sequence[str], environment: Mapping[str, str], text: str, timeout_s: float
 ) -> tuple[int, str, str]:
     """Run `clustrio` with these words to its end: its exit code, output and errors."""
-    module = "clustrio.tests.support.whole_command" if IS_LINUX else "clustrio.tools.__main__"
     with TemporaryFile() as given, TemporaryFile() as out, TemporaryFile() as errors:
         given.write(text.encode())
         given.seek(0)
-        # Windows would otherwise use its legacy code page for redirected streams.
-        environment = {"PYTHONIOENCODING": "utf-8", **environment}
-        command = _start(module, words, (given, out, errors), environment=environment)
+        command = start_command(words, environment, (given, out, errors))
         try:
             code = command.wait(timeout_s)
         except subprocess.TimeoutExpired:

@@ -17,9 +17,9 @@ import hiredis
 from clustrio.node.platforms import children
 from clustrio.tools.common.wire import Wire, connect
 from clustrio.tools.local.cluster import LocalCluster
-from clustrio.tools.local.forks import forge
 from clustrio.tools.local.server_process import ServerProcess
 
+from ...support.forked import start_command
 from ...support.waiting import PATIENCE_S, wait_for
 from ..shell import Result, admin, environment
 
@@ -265,16 +265,11 @@ class Follower:
 
     def start(self) -> None:
         with (
-            open(os.devnull) as nothing,
-            (self._directory / "out").open("w") as out,
-            (self._directory / "errors").open("w") as errors,
+            open(os.devnull, "rb") as nothing,
+            (self._directory / "out").open("wb") as out,
+            (self._directory / "errors").open("wb") as errors,
         ):
-            self.process = forge.start(
-                "clustrio.tests.support.whole_command",
-                self._arguments,
-                (nothing.fileno(), out.fileno(), errors.fileno()),
-                environment=environment(),
-            )
+            self.process = start_command(self._arguments, environment(), (nothing, out, errors))
 
     def __enter__(self) -> "Follower":
         return self
