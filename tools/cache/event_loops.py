@@ -1,6 +1,7 @@
 """What anyio doesn't offer: tasks that outlive their caller, and calls from other threads."""
 
 import asyncio
+from asyncio.proactor_events import BaseProactorEventLoop
 from collections.abc import Callable, Coroutine
 from contextlib import suppress
 from contextvars import Context, copy_context
@@ -11,6 +12,8 @@ import trio
 from ...node.platforms.clocks import monotonic
 
 EventLoop = asyncio.AbstractEventLoop | trio.lowlevel.TrioToken
+#: asyncio's default loop on Windows.
+Proactor = BaseProactorEventLoop
 TaskFunction = Callable[..., Coroutine[Any, Any, Any]]
 #: asyncio only keeps weak references to its tasks.
 _DETACHED: Final[dict[EventLoop, set[asyncio.Task[None]]]] = {}
@@ -65,6 +68,12 @@ def current_loop() -> EventLoop:
     if trio.lowlevel.in_trio_task():
         return trio.lowlevel.current_trio_token()
     return asyncio.get_running_loop()
+
+
+def maybe_proactor() -> Proactor | None:
+    """Return the running event loop if it is a `Proactor`."""
+    loop = current_loop()
+    return loop if isinstance(loop, Proactor) else None
 
 
 def is_closed(loop: EventLoop) -> bool:

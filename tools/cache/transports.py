@@ -5,11 +5,9 @@ Data that the kernel doesn't accept immediately is buffered and sent by `drain`,
 running.
 """
 
-import asyncio
 import os
 import socket
 import ssl
-from asyncio.proactor_events import BaseProactorEventLoop
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager
 from typing import Final, Protocol
@@ -18,7 +16,7 @@ import anyio
 
 from ...node.platforms import sockets
 from ...node.platforms.connecting import refuse_immediately
-from .event_loops import current_loop
+from .event_loops import Proactor, maybe_proactor
 
 #: The Happy Eyeballs delay: how long to wait for one address before also trying the next.
 _HEAD_START_S: Final = 0.25
@@ -103,9 +101,9 @@ class ProactorWire(SocketWire):
     makes that call fail, which ends the thread for the whole process.
     """
 
-    def __init__(self, connected: socket.socket) -> None:
+    def __init__(self, connected: socket.socket, loop: Proactor) -> None:
         super().__init__(connected)
-        self._loop = asyncio.get_running_loop()
+        self._loop = loop
 
     async def drain(self) -> None:
         """Send buffered data, until cancelled."""
@@ -192,7 +190,8 @@ class SecureWire:
 async def connected(host: str, port: int, tls: ssl.SSLContext | None) -> Transport:
     """Connect to a server, optionally with TLS. Raise OSError on failure."""
     opened = await _first_socket(host, port)
-    wire = ProactorWire(opened) if _is_proactor() else SocketWire(opened)
+    loop = maybe_proactor()
+    wire = SocketWire(opened) if loop is None else ProactorWire(opened, loop)
     if tls is None:
         return wire
     try:
@@ -208,10 +207,6 @@ async def connected(host: str, port: int, tls: ssl.SSLContext | None) -> Transpo
 async def connected_locally(path: str) -> Transport:
     """Connect to a Unix socket. Raise OSError on failure."""
     return SocketWire(await _connect(sockets.open_unix(socket.SOCK_STREAM), path))
-
-
-def _is_proactor() -> bool:
-    return isinstance(current_loop(), BaseProactorEventLoop)
 
 
 async def _first_socket(host: str, port: int) -> socket.socket:
@@ -254,8 +249,8 @@ async def _connect(
         if not isinstance(address, str):
             connecting.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             refuse_immediately(connecting.fileno(), str(address[0]))
-        if _is_proactor():
-            await asyncio.get_running_loop().sock_connect(connecting, address)
+        if loop := maybe_proactor():
+            await loop.sock_connect(connecting, address)
             return connecting
         try:
             connecting.connect(address)
