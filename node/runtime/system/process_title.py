@@ -1,6 +1,6 @@
 """Sets the process title that `ps` and `top` show for a node: role and address.
 
-Without it, all nodes forked by one supervisor would look the same.
+Without it, all nodes of a local cluster would look the same.
 """
 
 import sys
