@@ -27,9 +27,16 @@ _ATOMS: Final = frozenset({bytes, bytearray, int, float, bool, str, tuple, type(
 #: Only inspect the `__dict__` of our own classes. In an extension's class, it could run arbitrary
 #: code.
 _OWN_MODULES: Final = "clustrio.node."
-#: The result of getrefcount() for an object that only a local variable refers to: one reference for
-#: the variable and one for the call's argument.
-_LONELY: Final = 2
+
+
+def _references_to_last(items: list[object]) -> int:
+    """Return the reference count of a list's last item, including temporary references."""
+    return getrefcount(items[-1])
+
+
+#: The count for an object that only the list refers to. It is measured, because versions of Python
+#: differ in which temporary references they count.
+_LONELY: Final = _references_to_last([object()])
 
 
 class LazyFree:
@@ -82,8 +89,11 @@ class LazyFree:
         garbage = self._garbage
         steps = 0
         while garbage:
-            item = garbage.pop()
-            steps += self._take_apart(item) if getrefcount(item) <= _LONELY else 1
+            if _references_to_last(garbage) <= _LONELY:
+                steps += self._take_apart(garbage.pop())
+            else:
+                garbage.pop()
+                steps += 1
             if steps >= _STEP and garbage:
                 steps = 0
                 if is_time_up():
