@@ -32,6 +32,10 @@ jobs:
       matrix:
         machine: [ubuntu-latest, ubuntu-24.04-arm, macos-latest, macos-15-intel, windows-latest]
         python: ["3.11", "3.12", "3.13", "3.14"]
+        # lupa has no wheels for Python 3.15 yet, so this job compiles it.
+        include:
+          - machine: ubuntu-latest
+            python: "3.15"
     runs-on: ${{ matrix.machine }}
     steps:
       - uses: actions/checkout@v4

@@ -2,8 +2,9 @@
 
 import sys
 from importlib import import_module
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.util import module_from_spec
 from traceback import extract_tb
-from types import ModuleType
 from typing import Final
 
 from .declaring import ExtensionError
@@ -22,7 +23,8 @@ def run_source(stem: str, path: str, source: str) -> None:
         if sys.modules[name].__file__ == path:
             return  # Another node in this process has the same extension.
         raise ExtensionError(f"there is another extension with the name {stem}")
-    module = ModuleType(name)
+    # Since Python 3.15, formatting a traceback warns about modules that have no loader.
+    module = module_from_spec(ModuleSpec(name, SourceFileLoader(name, path)))
     module.__file__ = path
     sys.modules[name] = module
     try:

@@ -7,6 +7,7 @@ import urllib.error
 from collections.abc import Mapping
 from contextlib import closing
 from email.message import Message
+from io import BytesIO
 
 import psycopg
 import pytest
@@ -71,13 +72,15 @@ def test_timeouts_and_errors_of_connections_are_outages() -> None:
 
 def test_errors_that_a_visitor_can_cause_are_no_outages() -> None:
     circular = ValueError()
+    not_found = urllib.error.HTTPError("http://shop/7", 404, "Not Found", Message(), BytesIO())
+    not_found.close()
     errors = [
         HttpError(404),
         KeyError(7),
         caused(circular, circular),
         FileNotFoundError(),
         OSError(errno.ENAMETOOLONG, "too long"),
-        urllib.error.HTTPError("http://shop/7", 404, "Not Found", Message(), None),
+        not_found,
         type("HTTPError", (OSError,), {})(),
         named("ConnectionNotFound", "DoesNotExist")(),
         sqlalchemy.exc.NoResultFound(),

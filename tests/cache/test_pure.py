@@ -144,7 +144,7 @@ def test_foreign_values_are_recognised(data: bytes) -> None:
 
 def test_values_that_are_nested_too_deeply_are_foreign() -> None:
     with pytest.raises(ValueError, match="nested"):
-        read_untrusted(header(Kind.VALUE, TOKEN) + b"\x95\0\0\0\x80" + b"\x91" * 99_999, 1)
+        read_untrusted(header(Kind.VALUE, TOKEN) + b"\x95\0\0\0\x80" + b"\x91" * 999_999, 1)
 
 
 @given(st.binary(min_size=1, max_size=40))

@@ -83,6 +83,8 @@ class Parser(argparse.ArgumentParser):
 
     def __init__(self, **settings: Any) -> None:
         super().__init__(formatter_class=HelpFormatter, **settings)
+        # Python 3.15 makes its own suggestions by default, but only for choices.
+        self.suggest_on_error = False
 
     def error(self, message: str) -> NoReturn:
         """Report a usage error and exit with code 2."""

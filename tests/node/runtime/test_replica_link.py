@@ -82,7 +82,7 @@ class Primary:
             # A replica without room hangs up.
             with suppress(trio.BrokenResourceError):
                 await stream.send_all(b"$%d\r\n%b" % (len(self.snapshot), self.snapshot))
-            with self.life:
+            with self.life, suppress(trio.BrokenResourceError):
                 while await stream.receive_some():
                     pass
 

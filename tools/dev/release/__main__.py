@@ -20,7 +20,7 @@ from .. import ROOT
 from .building import run
 from .wheels import build_source, build_wheels
 
-PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14")
+PYTHONS: Final = ("3.11", "3.12", "3.13", "3.14", "3.15")
 _DIST: Final = ROOT / "dist"
 _WORK: Final = ROOT / "build" / "release"
 _TRIAL: Final = Path(__file__).with_name("trial.py")

@@ -318,5 +318,5 @@ def promise_needs_silence(replace: Replace) -> None:
 BUGS: Final[Mapping[str, Bug]] = {
     name: value
     for name, value in list(globals().items())
-    if getattr(value, "__module__", None) == __name__
+    if getattr(value, "__module__", None) == __name__ and not name.startswith("_")
 }
