@@ -81,11 +81,11 @@ if sys.platform == "win32":
         reader, writer = open_pair()
         return reader.detach(), writer.detach()
 
-    async def start_helper(command: list[str], passed: list[socket.socket]) -> trio.Process:
+    async def start_child(command: list[str], passed: list[socket.socket]) -> trio.Process:
         """Start a Python process that calls `receive_passed`. `stdout` also has its errors."""
         # Sockets are shared with a process ID, which must not be that of a launcher.
         words, environment = children.without_launcher(command, None)
-        helper = await trio.lowlevel.open_process(
+        child = await trio.lowlevel.open_process(
             words,
             env=environment,
             stdin=subprocess.PIPE,
@@ -94,16 +94,16 @@ if sys.platform == "win32":
             # Otherwise, a console window would open if this process has none.
             creationflags=subprocess.CREATE_NO_WINDOW,
         )
-        assert helper.stdin is not None
-        # If this fails, the helper has exited or will do so, and the caller reads the reason.
+        assert child.stdin is not None
+        # If this fails, the child has exited or will do so, and the caller reads the reason.
         with suppress(OSError, trio.BrokenResourceError):
-            async with helper.stdin as stdin:
-                shares = " ".join(each.share(helper.pid).hex() for each in passed)
+            async with child.stdin as stdin:
+                shares = " ".join(each.share(child.pid).hex() for each in passed)
                 await stdin.send_all(shares.encode())
-        return helper
+        return child
 
     def receive_passed() -> list[socket.socket]:
-        """Return the sockets that `start_helper` has passed to this process."""
+        """Return the sockets that `start_child` has passed to this process."""
         shares = sys.stdin.read().split()
         return [_adopt(socket.fromshare(bytes.fromhex(each))) for each in shares]
 
@@ -163,7 +163,7 @@ else:
         # A socket pair would be full after a few hundred writes of one byte.
         return os.pipe()
 
-    async def start_helper(command: list[str], passed: list[socket.socket]) -> trio.Process:
+    async def start_child(command: list[str], passed: list[socket.socket]) -> trio.Process:
         """Start a Python process that calls `receive_passed`. `stdout` also has its errors."""
         descriptors = [each.fileno() for each in passed]
         return await trio.lowlevel.open_process(
@@ -176,7 +176,7 @@ else:
         )
 
     def receive_passed() -> list[socket.socket]:
-        """Return the sockets that `start_helper` has passed to this process."""
+        """Return the sockets that `start_child` has passed to this process."""
         descriptors = os.environ.pop(_PASSED_VARIABLE).split()
         return [_adopt(socket.socket(fileno=int(each))) for each in descriptors]
 

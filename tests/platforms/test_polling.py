@@ -102,12 +102,12 @@ async def test_a_wait_only_ends_for_a_reason(poller: SocketPoller, pair: Pair) -
 async def test_a_wait_does_not_keep_a_closed_port_open(poller: SocketPoller) -> None:
     async with trio.open_nursery() as nursery:
         with sockets.listen_tcp("127.0.0.1", 0, 1) as listener:
-            address = listener.getsockname()
+            port = listener.getsockname()[1]
             poller.watch(listener.fileno(), writable=False)
             nursery.start_soon(poller.wait)
             await wait_all_tasks_blocked(0.02)
             poller.forget(listener.fileno())
-        sockets.listen_tcp(*address, 1).close()
+        sockets.listen_tcp("127.0.0.1", port, 1).close()
         nursery.cancel_scope.cancel()
 
 

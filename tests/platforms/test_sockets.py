@@ -39,7 +39,7 @@ def test_a_wakeup_holds_thousands_of_bytes() -> None:
 def test_two_servers_cannot_share_a_port() -> None:
     with sockets.listen_tcp(HOST, 0, 1) as first:
         with pytest.raises(OSError, match=r"\d") as failure:
-            sockets.listen_tcp(*first.getsockname(), 1)
+            sockets.listen_tcp(HOST, first.getsockname()[1], 1)
         assert not sockets.is_absent_address(failure.value)
 
 
@@ -51,11 +51,11 @@ def test_an_address_of_another_host_is_absent() -> None:
 
 def test_a_port_can_be_reopened_while_it_has_connections() -> None:
     with sockets.listen_tcp(HOST, 0, 1) as first:
-        address = first.getsockname()
-        client = sockets.connect_blocking(*address, timeout_s=60)
+        port = first.getsockname()[1]
+        client = sockets.connect_blocking(HOST, port, timeout_s=60)
         accepted = sockets.accept(first, socket.AF_INET)
     with client, accepted:
-        sockets.listen_tcp(*address, 1).close()
+        sockets.listen_tcp(HOST, port, 1).close()
 
 
 async def test_connections_are_accepted_or_refused() -> None:
@@ -93,7 +93,7 @@ def test_a_unix_socket_that_cannot_work_is_explained(tmp_path: Path) -> None:
 
 
 @pytest.mark.slow
-async def test_a_helper_inherits_sockets() -> None:
+async def test_a_child_inherits_sockets() -> None:
     script = (
         "from clustrio.node.platforms import sockets\n"
         "with sockets.receive_passed()[0] as line: print(line.recv(5).decode())"
@@ -101,8 +101,8 @@ async def test_a_helper_inherits_sockets() -> None:
     ours, theirs = sockets.open_pair()
     with ours, theirs:
         ours.send(b"hello")
-        helper = await sockets.start_helper([sys.executable, "-c", script], [theirs])
-        assert isinstance(helper.stdout, trio.abc.ReceiveStream)
-        async with helper.stdout as output:
+        child = await sockets.start_child([sys.executable, "-c", script], [theirs])
+        assert isinstance(child.stdout, trio.abc.ReceiveStream)
+        async with child.stdout as output:
             assert b"".join([each async for each in output]).strip() == b"hello"
-        assert await helper.wait() == 0
+        assert await child.wait() == 0

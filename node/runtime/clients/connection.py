@@ -88,6 +88,12 @@ class Connection:
         else:
             self.session.translate = service.receive
 
+    def divert(self) -> tuple[sockets.Socket, sockets.Socket]:
+        """Move to a new local socket. Return the original connection and the new peer."""
+        ends = sockets.divert(self.socket)
+        self.descriptor = self.session.descriptor = self.socket.fileno()
+        return ends
+
     def receive_more(self, data: bytes) -> bytes:
         """Read more of the available input, and increase the read size.
 

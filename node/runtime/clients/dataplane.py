@@ -195,9 +195,8 @@ class DataPlane(DataPlaneBase):
         """
         self._unregister(connection)
         try:
-            return sockets.divert(connection.socket)
+            return connection.divert()
         finally:
-            connection.descriptor = connection.session.descriptor = connection.socket.fileno()
             self._register(connection)
             self._watch(connection, writable=bool(connection.unsent or connection.session.has_more))
 

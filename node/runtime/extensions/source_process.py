@@ -68,7 +68,7 @@ class SourceProcess:
         with ExitStack() as stack:
             connections = [stack.enter_context(self._connect()) for _ in range(self._connections)]
             command = [sys.executable, "-m", _MODULE, *self._words]
-            process = await sockets.start_helper(command, [watched, *connections])
+            process = await sockets.start_child(command, [watched, *connections])
         try:
             assert process.stdout is not None
             unfinished = b""

@@ -4,11 +4,9 @@ import threading
 from collections.abc import Callable, Iterator
 from functools import partial
 from typing import Any
-from unittest.mock import patch
 
 import pytest
 
-from clustrio.node.platforms import sockets
 from clustrio.node.runtime.system.threads import Threads
 
 from ...support.platforms import is_readable
@@ -52,8 +50,8 @@ def test_a_long_script_may_have_picked_up_a_result_in_the_same_pass(
     (plane, threads), seen = pool, list[Any]()
     threads.begin(int, lambda *outcome: seen.append(outcome))
     plane.run_pass()
-    with patch.object(sockets, "read", side_effect=AssertionError("this would block forever")):
-        plane.on_readable()
+    assert not is_readable(plane.descriptor)
+    plane.on_readable()  # This must not wait for another wakeup.
     assert seen == [(0, None)]
 
 

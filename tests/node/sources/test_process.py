@@ -12,7 +12,7 @@ from ...support.waiting import wait_for
 
 pytestmark = pytest.mark.slow
 
-#: The helper hangs while it loads the extension, so it never reads from its connections.
+#: The child hangs while it loads the extension, so it never reads from its connections.
 _HANGING = """
 import os, pathlib, sys, time
 from clustrio.extension import source
@@ -27,11 +27,11 @@ if sys.argv[0].endswith("source_worker.py"):
 """
 
 
-def test_a_helper_that_hangs_does_not_outlive_a_killed_node(tmp_path: Path) -> None:
+def test_a_child_that_hangs_does_not_outlive_a_killed_node(tmp_path: Path) -> None:
     extension, noted = tmp_path / "hanging.py", tmp_path / "pid"
     extension.write_text(_HANGING)
     with start_clustrio("--extension", str(extension)) as server:
         wait_for(lambda: noted.exists() and noted.read_text().endswith("."))
-        helper = int(noted.read_text()[:-1])
+        child = int(noted.read_text()[:-1])
         kill_process(server.pid)
-        wait_for(lambda: not children.is_alive(helper))
+        wait_for(lambda: not children.is_alive(child))
