@@ -222,10 +222,3 @@ def write_atomically(path: StrPath, data: bytes, *, mode: int = 0o666) -> None:
         with suppress(OSError):
             unlink(temporary)
         raise
-
-
-def make_private_directory(path: StrPath) -> None:
-    """Create a directory for this user only. Raise PermissionError if it is another user's."""
-    os.makedirs(path, 0o700, exist_ok=True)
-    if not is_own(path):
-        raise PermissionError(errno.EPERM, "the directory belongs to another user", os.fspath(path))
