@@ -54,6 +54,26 @@ PLANTED = {
     "purity": ("node/a.py", "import time\n", "imports time in a pure package: `now`"),
     "purity, from": ("node/a.py", "from os.path import join\n", "imports os in a pure"),
     "purity, trio": ("node/a.py", "from trio.lowlevel import x\n", "imports trio in a pure"),
+    "platform_checks": ("tools/a.py", "import sys\nprint(sys.platform)\n", "use node/platforms"),
+    "platform_checks, alias": ("tools/a.py", "from os import name as a\nprint(a)\n", "os.name"),
+    "platform_checks, module": ("tools/a.py", "from fcntl import flock\n", "fcntl.flock depends"),
+    "platform_checks, probe": ("tools/a.py", "hasattr(os, 'fork')\n", "hasattr(os, 'fork')"),
+    "platform_checks, default": ("tools/a.py", "getattr(os, 'O_BINARY', 0)\n", "O_BINARY"),
+    "platform_checks, library": ("tools/a.py", "import ctypes\nctypes.CDLL(None)\n", "CDLL"),
+    "platform_checks, features": (
+        "tools/a.py",
+        "from ..node import platforms\nprint(platforms.USES_LINUX_FEATURES)\n",
+        "USES_LINUX_FEATURES depends on the platform",
+    ),
+    "platform_checks, tests": (
+        "tests/a.py",
+        "import select, sys\nprint(sys.platform.startswith('linux'))\n",
+        "use tests/support/platforms.py",
+    ),
+    "system_calls": ("node/runtime/a.py", "import os\nos.fsync(1)\n", "os.fsync uses the system"),
+    "system_calls, from": ("node/runtime/a.py", "from time import sleep\nsleep(1)\n", "time.sleep"),
+    "system_calls, path": ("node/runtime/a.py", "import os.path\nos.path.isdir('a')\n", "isdir"),
+    "system_calls, open": ("node/runtime/a.py", "open('a').read()\n", "open uses the system"),
     "built_in_modules": (
         "node/modules/a.py",
         "from .b import c\nfrom ...extension import d\nfrom ...extension.unstable import e\n"
@@ -99,6 +119,17 @@ def test_a_planted_violation_is_found(law: str, tmp_path: Path) -> None:
     found = _broken(tmp_path, {path: DOC + text})
     assert len(found) == 1, found
     assert expected in found[0]
+
+
+def test_the_platforms_package_may_depend_on_the_system(tmp_path: Path) -> None:
+    text = DOC + "import fcntl, sys\nprint(sys.platform)\n"
+    paths = ("node/platforms/a.py", "tests/platforms/a.py", "tests/support/platforms.py")
+    assert _broken(tmp_path, dict.fromkeys(paths, text)) == []
+
+
+def test_the_runtime_may_use_constants_types_and_pure_functions(tmp_path: Path) -> None:
+    text = "import os, socket\na: socket.socket = print(os.O_RDONLY, os.path.join('a', 'b'))\n"
+    assert _broken(tmp_path, {"node/runtime/a.py": DOC + text}) == []
 
 
 def test_comments_and_docstrings_do_not_count_toward_lengths(tmp_path: Path) -> None:

@@ -26,6 +26,7 @@ from .imports import (
     purity,
     rooted,
 )
+from .platform_rules import platform_checks, system_calls
 from .sources import Source, Violation, read_sources, walk
 from .words import BANNED_WORDS, FOREIGN_NAMES
 
@@ -227,6 +228,8 @@ Law = Callable[[Source], Iterator[Violation]]
 LAWS: Final[Sequence[Law]] = (
     layers,
     purity,
+    platform_checks,
+    system_calls,
     built_in_modules,
     banned_imports,
     rooted,

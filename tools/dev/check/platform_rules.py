@@ -1,0 +1,116 @@
+"""Rules that keep the operating system behind `node/platforms`."""
+
+import ast
+from collections.abc import Iterator
+from typing import Final
+
+from .imports import imports_of, matches
+from .sources import Source, Violation, walk
+
+#: The files and directories that may depend on the operating system.
+_EXEMPT: Final = ("node/platforms/", "tests/platforms/", "tests/support/platforms.py", "setup.py")
+#: Modules that are missing on some systems.
+_UNPORTABLE_MODULES: Final = (
+    *("fcntl", "grp", "pty", "pwd", "resource", "termios", "tty"),
+    *("_winapi", "msvcrt", "winreg"),
+)
+#: Only tests may use these: `select` differs between systems, and Linux users have no psutil.
+_TEST_MODULES: Final = ("psutil", "select")
+_PLATFORM_CHECKS: Final = (
+    "clustrio.node.platforms.USES_LINUX_FEATURES",
+    "os.name",
+    "platform.system",
+    "sys.platform",
+)
+#: These load a system library.
+_LIBRARY_LOADERS: Final = ("ctypes.CDLL", "ctypes.WinDLL", "ctypes.cdll", "ctypes.windll")
+#: Looking up an optional name in one of these modules is also a platform check.
+_PROBED_MODULES: Final = ("mmap", "os", "select", "signal", "socket", "time")
+
+#: `node/runtime` may only use the constants and the `_PURE` names of these.
+_SYSTEM: Final = (
+    *("concurrent", "glob", "multiprocessing", "os", "pathlib", "secrets", "selectors"),
+    *("shutil", "signal", "socket", "subprocess", "tempfile", "threading", "time"),
+    *("datetime.datetime.now", "io.FileIO", "io.open", "random.SystemRandom", "trio.to_thread"),
+    "open",
+)
+_PURE: Final = (
+    *("os.environ", "os.fsdecode", "os.fsencode", "os.fspath", "os.sep", "os.strerror"),
+    *("os.path.basename", "os.path.dirname", "os.path.isabs", "os.path.join"),
+    *("os.path.normpath", "os.path.split", "os.path.splitext"),
+    *("pathlib.PurePath", "signal.Signals", "socket.gaierror", "subprocess.TimeoutExpired"),
+)
+
+
+def _imported_names(source: Source) -> dict[str, str]:
+    """Return the absolute name of everything that a file imports, by its local name."""
+    aliases = [
+        (node, alias)
+        for node in walk(source.tree)
+        if isinstance(node, ast.Import | ast.ImportFrom)
+        for alias in node.names
+    ]
+    names = {"open": "open"}
+    for (node, alias), (_, name) in zip(aliases, imports_of(source, with_types=True), strict=True):
+        if alias.asname or isinstance(node, ast.ImportFrom):
+            names[alias.asname or alias.name] = name
+        else:
+            package = name.partition(".")[0]
+            names[package] = package
+    return names
+
+
+def _uses(node: ast.AST, names: dict[str, str]) -> Iterator[tuple[int, str]]:
+    """Yield the line and absolute name of each use of an import, except in annotations."""
+    root, attributes = node, list[str]()
+    while isinstance(root, ast.Attribute):
+        root, attributes = root.value, [root.attr, *attributes]
+    if isinstance(root, ast.Name):
+        if root.id in names and isinstance(root.ctx, ast.Load):
+            yield root.lineno, ".".join([names[root.id], *attributes])
+        return
+    annotations = getattr(root, "annotation", None), getattr(root, "returns", None)
+    for child in ast.iter_child_nodes(root):
+        if child not in annotations:
+            yield from _uses(child, names)
+
+
+def _is_any(name: str, prefixes: tuple[str, ...]) -> bool:
+    return any(matches(name, prefix) for prefix in prefixes)
+
+
+def _probes(source: Source) -> Iterator[tuple[int, str]]:
+    """Yield the calls that look up a name that may be missing from a system module."""
+    for node in walk(source.tree):
+        if isinstance(node, ast.Call) and isinstance(node.func, ast.Name):
+            is_probe = (node.func.id, len(node.args)) in (("hasattr", 2), ("getattr", 3))
+            if is_probe and ast.unparse(node.args[0]) in _PROBED_MODULES:
+                yield node.lineno, ast.unparse(node)
+
+
+def platform_checks(source: Source) -> Iterator[Violation]:
+    """Report code outside `node/platforms` that depends on the operating system."""
+    if source.path.startswith(_EXEMPT):
+        return
+    is_test = source.path.startswith("tests/")
+    modules = _UNPORTABLE_MODULES if is_test else _UNPORTABLE_MODULES + _TEST_MODULES
+    names = _PLATFORM_CHECKS if is_test else _PLATFORM_CHECKS + _LIBRARY_LOADERS
+    found = [each for each in imports_of(source) if _is_any(each[1], modules)]
+    found += _probes(source)
+    # Searching the text first avoids a slow walk through most files.
+    if any(word in source.text for word in ("platform", "os.name", "from os ", "ctypes")):
+        uses = _uses(source.tree, _imported_names(source))
+        found += [each for each in uses if _is_any(each[1], names)]
+    place = "tests/support/platforms.py" if is_test else "node/platforms"
+    for line, name in found:
+        yield Violation(source.path, line, f"{name} depends on the platform: use {place}")
+
+
+def system_calls(source: Source) -> Iterator[Violation]:
+    """Report calls to the operating system in `node/runtime`, which would escape the simulator."""
+    if not source.path.startswith("node/runtime/"):
+        return
+    for line, name in _uses(source.tree, _imported_names(source)):
+        is_constant = name.rpartition(".")[2].isupper()
+        if _is_any(name, _SYSTEM) and not _is_any(name, _PURE) and not is_constant:
+            yield Violation(source.path, line, f"{name} uses the system: call node/platforms")
