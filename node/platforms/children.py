@@ -467,6 +467,21 @@ def core_count() -> int:
     return os.cpu_count() or 1
 
 
+def pinnable_processors() -> list[int]:
+    """Return the CPUs that `pin` accepts. Only Linux has any."""
+    if sys.platform == "linux" and USES_LINUX_FEATURES:
+        return sorted(os.sched_getaffinity(0))
+    return []
+
+
+def pin(pid: int, processors: Sequence[int]) -> None:
+    """Restrict all threads of a process to some of the `pinnable_processors`."""
+    if sys.platform == "linux":
+        for thread in os.listdir(f"/proc/{pid}/task"):
+            with contextlib.suppress(ProcessLookupError):  # The thread has just exited.
+                os.sched_setaffinity(int(thread), processors)
+
+
 def load() -> float:
     """Return the one-minute load average, or the number of runnable processes if higher.
 

@@ -1,6 +1,5 @@
 """Clusters of Clustrio and redis-server nodes: one view, one verdict, votes for each other."""
 
-import sys
 from collections.abc import Sequence
 from functools import partial
 
@@ -15,6 +14,8 @@ from clustrio.tools.local.internal_options import NO_RELAY
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.server_process import CLUSTRIO
 from clustrio.tools.local.views import wait_until
+
+from ..support.platforms import IS_LINUX
 
 pytestmark = [pytest.mark.slow, pytest.mark.redis_server]
 
@@ -135,7 +136,7 @@ def test_a_takeover_of_either_kind_is_believed_by_the_other() -> None:
             assert other.cluster_nodes()[primary_id].primary_id == replica_id
 
 
-@pytest.mark.skipif(sys.platform != "linux", reason="only Linux has all of 127.0.0.0/8")
+@pytest.mark.skipif(not IS_LINUX, reason="only Linux has all of 127.0.0.0/8")
 def test_announced_addresses_ports_and_host_names_are_passed_on() -> None:
     options = {"bind": "127.0.0.1 127.0.0.2"}
     with running(2, 1, formed=False, timeout_ms=TIMEOUT_MS, options=options) as nodes:

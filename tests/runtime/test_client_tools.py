@@ -6,7 +6,6 @@ output is left out of the comparison, the exit code never is.
 
 import contextlib
 import os
-import pty
 import re
 import shutil
 import subprocess
@@ -56,7 +55,7 @@ def run_for(server: ServerProcess, seconds: float, *arguments: str) -> bytes:
 
     Without a terminal it would keep its output in a buffer, and lose it in the end.
     """
-    ours, theirs = pty.openpty()
+    ours, theirs = os.openpty()
     with subprocess.Popen(
         ["redis-cli", "-p", str(server.port), *arguments],
         stdin=subprocess.DEVNULL,

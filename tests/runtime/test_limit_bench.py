@@ -1,13 +1,14 @@
 """The benchmark of memory and pauses measures what it says, and judges by its goals."""
 
 import json
-import sys
 
 import pytest
 
 from clustrio.tools.dev.bench.limit.__main__ import main
 from clustrio.tools.dev.bench.limit.trial import Figure
 from clustrio.tools.dev.bench.limit.waits import waits_in
+
+from ..support.platforms import IS_LINUX
 
 
 def test_a_stall_counts_for_each_request_that_was_due_in_it() -> None:
@@ -23,7 +24,7 @@ def test_a_figure_is_judged_by_its_goal() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.skipif(sys.platform != "linux", reason="reads /proc")
+@pytest.mark.skipif(not IS_LINUX, reason="reads /proc")
 def test_a_run_finds_memory_and_waits(capsys: pytest.CaptureFixture[str]) -> None:
     scale = ["--maxmemory", "4", "--keys", "2000", "--seconds", "0.2"]
     assert main(["--server", "clustrio", "--only", "sorted sets|BGSAVE", "--json", *scale]) == 0

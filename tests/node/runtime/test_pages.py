@@ -1,12 +1,11 @@
 """A real server keeps to its limit, returns memory, and survives if the system grants no more."""
 
 import re
-import resource
-import sys
 from contextlib import suppress
 from itertools import count, takewhile
 from pathlib import Path
 
+import psutil
 import pytest
 
 from clustrio.node.core import IS_COMPILED
@@ -14,12 +13,13 @@ from clustrio.tools.dev.bench.limit import loads
 from clustrio.tools.dev.bench.limit.trial import MB, Scale, Trial
 from clustrio.tools.local.server_process import CLUSTRIO
 
+from ...support.platforms import IS_LINUX
 from ...support.servers import client_of, start_clustrio
 from ...support.waiting import wait_for
 
 pytestmark = [
     pytest.mark.slow,
-    pytest.mark.skipif(sys.platform != "linux", reason="reads /proc"),
+    pytest.mark.skipif(not IS_LINUX, reason="reads /proc"),
     pytest.mark.skipif(not IS_COMPILED, reason="the plain core has no pages"),
 ]
 
@@ -57,7 +57,7 @@ def _grant_only(pid: int, more_bytes: int) -> None:
     found = re.search(r"VmData:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
     assert found is not None
     limit = int(found[1]) * 1024 + more_bytes
-    resource.prlimit(pid, resource.RLIMIT_DATA, (limit, resource.RLIM_INFINITY))
+    psutil.Process(pid).rlimit(psutil.RLIMIT_DATA, (limit, psutil.RLIM_INFINITY))
 
 
 def test_writes_are_refused_while_the_system_grants_no_memory() -> None:

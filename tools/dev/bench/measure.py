@@ -7,7 +7,6 @@ server. With two processors, the server runs on one and everything else on the o
 import csv
 import os
 import re
-import resource
 import shlex
 import shutil
 import subprocess
@@ -20,6 +19,7 @@ from tempfile import TemporaryDirectory
 from time import sleep
 from typing import Final, Protocol
 
+from ....node.platforms import children
 from ...common.wire import Caller
 from ...local.server_process import CLUSTRIO, ServerProcess, StartError
 from .workloads import KEY_COUNT, Metric, Workload
@@ -44,20 +44,17 @@ class Loaded(Protocol):
 
 def split_processors() -> int | None:
     """Reserve a CPU for the servers, move this process off it, and return its number."""
-    if not hasattr(os, "sched_setaffinity"):
-        return None
-    processors = sorted(os.sched_getaffinity(0))
+    processors = children.pinnable_processors()
     if len(processors) < 2:
         return None
-    os.sched_setaffinity(0, processors[1:])
+    children.pin(os.getpid(), processors[1:])
     return processors[0]
 
 
 def pin(server: ServerProcess, processor: int | None) -> None:
     """Run all threads of a server on its CPU."""
     if processor is not None:
-        for thread in os.listdir(f"/proc/{server.pid}/task"):
-            os.sched_setaffinity(int(thread), {processor})
+        children.pin(server.pid, [processor])
 
 
 def require_program(name: str, package: str) -> None:
@@ -128,7 +125,7 @@ def measure_start(command: Sequence[str]) -> Figures:
 
 def measure_build() -> Figures:
     """Measure the CPU time to build a wheel, including the compiler, and the wheel's size."""
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    before = os.times()
     with TemporaryDirectory() as directory:
         # Build in a copy, to avoid reusing the results of earlier builds.
         source = Path(directory, "source")
@@ -141,8 +138,10 @@ def measure_build() -> Figures:
         )
         (wheel,) = Path(directory).glob("*.whl")
         size = wheel.stat().st_size
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    used_s = after.ru_utime - before.ru_utime + after.ru_stime - before.ru_stime
+    after = os.times()
+    used_s = (
+        after.children_user - before.children_user + after.children_system - before.children_system
+    )
     return {"build_s": used_s, "wheel_mb": size / 1e6}
 
 

@@ -16,14 +16,12 @@ _UNPORTABLE_MODULES: Final = (
 )
 #: Only tests may use these: `select` differs between systems, and Linux users have no psutil.
 _TEST_MODULES: Final = ("psutil", "select")
-_PLATFORM_CHECKS: Final = (
+_PLATFORM_CHECKS: Final = ("os.name", "platform.system", "sys.platform")
+#: Only tests may load a library, or ask whether Linux's fast path is in use.
+_TEST_NAMES: Final = (
+    *("ctypes.CDLL", "ctypes.WinDLL", "ctypes.cdll", "ctypes.windll"),
     "clustrio.node.platforms.USES_LINUX_FEATURES",
-    "os.name",
-    "platform.system",
-    "sys.platform",
 )
-#: These load a system library.
-_LIBRARY_LOADERS: Final = ("ctypes.CDLL", "ctypes.WinDLL", "ctypes.cdll", "ctypes.windll")
 #: Looking up an optional name in one of these modules is also a platform check.
 _PROBED_MODULES: Final = ("mmap", "os", "select", "signal", "socket", "time")
 
@@ -94,7 +92,7 @@ def platform_checks(source: Source) -> Iterator[Violation]:
         return
     is_test = source.path.startswith("tests/")
     modules = _UNPORTABLE_MODULES if is_test else _UNPORTABLE_MODULES + _TEST_MODULES
-    names = _PLATFORM_CHECKS if is_test else _PLATFORM_CHECKS + _LIBRARY_LOADERS
+    names = _PLATFORM_CHECKS if is_test else _PLATFORM_CHECKS + _TEST_NAMES
     found = [each for each in imports_of(source) if _is_any(each[1], modules)]
     found += _probes(source)
     # Searching the text first avoids a slow walk through most files.
