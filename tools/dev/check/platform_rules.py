@@ -62,7 +62,8 @@ def _uses(node: ast.AST, names: dict[str, str]) -> Iterator[tuple[int, str]]:
     """Yield the line and absolute name of each use of an import, except in annotations."""
     root, attributes = node, list[str]()
     while isinstance(root, ast.Attribute):
-        root, attributes = root.value, [root.attr, *attributes]
+        attributes.insert(0, root.attr)
+        root = root.value
     if isinstance(root, ast.Name):
         if root.id in names and isinstance(root.ctx, ast.Load):
             yield root.lineno, ".".join([names[root.id], *attributes])

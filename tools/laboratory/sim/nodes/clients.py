@@ -58,7 +58,7 @@ class Task(Generic[T]):
             return
         self._turn += 1
         if self._wait is not None:
-            self.forget(self._wait.socket)
+            self.on_file_close(self._wait.socket)
         try:
             wait = next(self._operation)
         except StopIteration as end:
@@ -75,7 +75,7 @@ class Task(Generic[T]):
         if self._wait is not None and file.events() & self._wait.mask:
             self._world.at(self._world.now, self._step, self._turn)
 
-    def forget(self, file: Pollable) -> None:
+    def on_file_close(self, file: Pollable) -> None:
         file.watchers.remove(self)
         self._wait = None
 
