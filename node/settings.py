@@ -6,6 +6,7 @@ from typing import Final
 
 from .config import Config
 from .config.syntax import ConfigFileError, bytes_from
+from .core.store.dictionaries import MissingLibraryError
 from .data.eviction_policies import Policy
 from .dispatch.acl.accounts import Accounts
 from .dispatch.clients import Clients
@@ -111,6 +112,18 @@ def apply_settings(parts: Parts) -> None:
         apply()
         for name in names:
             config.on_change(name, _never_refusing(apply))
+    if (reason := _apply_compression(kernel)) is not None:
+        raise _refused("value-compression", ["yes"], reason)
+    for name in ("value-compression", "maxmemory"):
+        config.on_change(name, partial(_apply_compression, kernel))
+
+
+def _apply_compression(kernel: Kernel) -> str | None:
+    try:
+        kernel.compression.configure(kernel.config.value_compression, kernel.config.maxmemory)
+    except MissingLibraryError as missing:
+        return str(missing)
+    return None
 
 
 def _limit_log_entries(kernel: Kernel) -> None:

@@ -266,6 +266,7 @@ def flushall(session: Session, args: list[bytes], persistence: Persistence) -> b
     keyspace = session.kernel.keyspace
     for db in keyspace.existing():
         _clear(session, db)
+    session.kernel.compression.discard_dictionary()
     keyspace.effects.record_flush(_ALL_DATABASES)
     keyspace.effects.propagate_instead(session.db.index, args)
     persistence.on_flush_all()

@@ -73,6 +73,13 @@ class MemoryDirectives(Declarations):
         "results are shown in INFO stats. (Not available in Redis.)",
         Trait.NOT_IN_REDIS,
     )
+    value_compression = boolean(
+        False,
+        "Compress values with a dictionary that the node trains on its own data, once half of "
+        "maxmemory is in use. Don't enable this for users who don't trust each other; see "
+        "SECURITY.md. (Not available in Redis.)",
+        Trait.NOT_IN_REDIS,
+    )
     maxmemory_samples = integer(
         5, "Number of keys to sample for each eviction.", minimum=1, maximum=64
     )

@@ -9,6 +9,7 @@ from .call.call import integer_in as integer_of
 from .loop.held_replies import HeldReplies
 from .loop.loop import CommandBase, DataPlaneBase, Loop, SessionBase
 from .state import ClockBase, EffectsBase, Limits, MemoryBudget, Statistics
+from .store.codec import Codec
 from .store.lzf import lzf_compress, lzf_expand
 from .store.pages import (
     PageUse,
@@ -35,6 +36,7 @@ from .types.zsets import ZSetValue, load_scores, save_scores
 
 __all__ = [
     "ClockBase",
+    "Codec",
     "CommandBase",
     "Consumer",
     "ConsumerGroup",

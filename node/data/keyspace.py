@@ -3,7 +3,7 @@
 from typing import Final
 
 from ...slots.randomness import Generator
-from ..core import IDLE_TIME_ONLY, NO_EVICTION, Adaptive, MemoryBudget, ReuseSample
+from ..core import IDLE_TIME_ONLY, NO_EVICTION, Adaptive, Codec, MemoryBudget, ReuseSample
 from .clock import Clock
 from .database import Database
 from .effects import Effects
@@ -67,6 +67,7 @@ class Keyspace:
         #: The state of the adaptive eviction policy, if it's enabled.
         self.adaptive: Adaptive | None = None
         self._reuse: ReuseSample | None = None
+        self.codec: Codec | None = None
 
     def database(self, index: int) -> Database:
         """Return database number `index`, creating it on first use."""
@@ -81,7 +82,7 @@ class Keyspace:
         database = Database(index, self.clock, effects, self.budget, self._seed)
         database.packer, database.limits = self.packer, self.limits
         database.count_expired, database.garbage = self._count_expired, self.garbage
-        database.count_indexed = self._count_indexed
+        database.count_indexed, database.codec = self._count_indexed, self.codec
         database.salt = index * 0x9E3779B97F4A7C15 % (1 << 44)
         database.measure(self._measures)
         self._record_uses(database)
@@ -172,6 +173,12 @@ class Keyspace:
         database.reuse = self._reuse
         if (database.access_metric, database.adaptive) != (self._access_metric, self.adaptive):
             database.set_access_metric(self._access_metric, self.adaptive)
+
+    def use_codec(self, codec: Codec) -> None:
+        """Let all databases compress their values with `codec`."""
+        self.codec = codec
+        for database in (*self._databases.values(), *self.staged):
+            database.codec = codec
 
     def pause_uses(self, is_paused: bool) -> None:
         """Pause or resume recording key accesses, for CLIENT NO-TOUCH."""

@@ -10,6 +10,7 @@ from ..config import Config
 from ..core import Channels
 from ..data.chores import Chores
 from ..data.clock import Clock
+from ..data.compression import Compression
 from ..data.defrag import Defrag
 from ..data.keyspace import Keyspace
 from ..data.lazyfree import LazyFree
@@ -61,6 +62,7 @@ class Kernel:
         self.keyspace.packer.join(self.chores)
         #: Defragments the pages in which keys are stored.
         self.defrag = Defrag(self.keyspace, self.chores, timer)
+        self.compression = Compression(self.keyspace, self.chores, timer)
         #: Frees large objects in small steps.
         self.garbage = self.keyspace.garbage = LazyFree(self.chores)
         #: Filled in by `PubSub`.

@@ -32,8 +32,11 @@ cdef struct Opened:
 
 
 cdef bytes type_name_of(Store store, Entry *entry):
-    if not entry.shape & (OBJECT | KIND_MASK):
+    cdef uint32_t kind = entry.shape & KIND_MASK
+    if not entry.shape & OBJECT and kind in (0, EDITED):
         return b"string"
+    if entry.shape & COMPRESSED and kind != EXTENSION:
+        return store._type_name(new_collection(kind))
     return store._type_name(store.value_object(entry))
 
 
@@ -51,6 +54,8 @@ cdef class Call(Words):
     cdef list spares
     # A scratch buffer for a value that is about to be stored.
     cdef Buffer text
+    # The expanded values of the two open collections, and of the most recent other key.
+    cdef bytes expanded_first, expanded_second, expanded_other
 
     def __cinit__(self):
         self.spares = [None] * (2 * KINDS)
@@ -94,6 +99,10 @@ cdef class Call(Words):
             return NULL
         if is_use:
             self.store.touch(&opened.place)
+            # Once a collection is open, the command may refer to the entry that would move.
+            if (opened.place.entry.shape & COMPRESSED and is_read and opened == &self.first
+                    and self.first.value == NULL and not self.has_two):
+                thaw_if_hot(self.store, &opened.place)
         return opened.place.entry
 
     cdef int _pass_expired(self, Opened *opened) except -1:
@@ -190,9 +199,15 @@ cdef class Call(Words):
         return 0
 
     cdef bint _is_string(self, Entry *entry, Word *text) except -1:
-        """Return whether the value is a string, and if so, point `text` at it."""
-        if entry.shape & (OBJECT | KIND_MASK) in (0, EDITED):
+        """Return whether the value is a string, and if so, point `text` at it.
+
+        The text is only valid until the next string is read.
+        """
+        if entry.shape & (OBJECT | KIND_MASK | COMPRESSED) in (0, EDITED):
             text.at, text.size = value_of(entry), value_size(entry)
+            return True
+        if is_inline_string(entry):
+            text[0] = self._expand(entry, NULL)
             return True
         value = <object>reference_of(entry).value if entry.shape & OBJECT else None
         if type(value) is bytes:
@@ -202,6 +217,17 @@ cdef class Call(Words):
             text.at, text.size = PyByteArray_AS_STRING(value), len(value)
             return True
         return False
+
+    cdef Word _expand(self, Entry *entry, Opened *opened) except *:
+        """Expand a value, replacing an earlier one so that MGET doesn't keep them all."""
+        cdef bytes value = expand_entry(entry)
+        if opened == &self.first:
+            self.expanded_first = value
+        elif opened == &self.second:
+            self.expanded_second = value
+        else:
+            self.expanded_other = value
+        return word_in(value)
 
     cdef int set_string(self, int index, Word text, int64_t end_ms, const char *event) except -1:
         cdef Opened *opened = &self.first
@@ -293,7 +319,8 @@ cdef class Call(Words):
                 value += bytes(size - old.size)
                 if self.store.measures:
                     self.store._note_size(object_of(&self.first.key), value)
-        elif entry != NULL and not is_object and size == old.size <= EDITED_MAX:
+        elif (entry != NULL and not entry.shape & (OBJECT | COMPRESSED)
+              and size == old.size <= EDITED_MAX):
             entry.shape |= EDITED
         else:
             if size <= EDITED_MAX:
@@ -376,6 +403,7 @@ cdef class Call(Words):
     cdef Collection _value_at(self, Opened *opened, uint32_t kind):
         cdef Entry *entry = opened.place.entry
         cdef Collection value
+        cdef Word text
         if self.is_write:
             self.store.preserve(&opened.place, True)
         if entry != NULL and entry.shape & OBJECT:
@@ -387,7 +415,10 @@ cdef class Call(Words):
             raise WRONG_TYPE
         else:
             value = self._spare(kind >> KIND_SHIFT)
-            if entry != NULL:
+            if entry != NULL and entry.shape & COMPRESSED:
+                text = self._expand(entry, opened)
+                value.load(text.at, text.size)
+            elif entry != NULL:
                 value.load(value_of(entry), value_size(entry))
         opened.value = <PyObject *>value
         return value

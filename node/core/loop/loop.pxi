@@ -382,7 +382,8 @@ cdef class Loop(Requests):
         cdef int count
         if (budget.order < 0 or budget.used_bytes != store.used_bytes or store.is_replica
                 or self.effects.wants_events or self.effects.wants_all
-                or budget._is_fragmented() or HEAP.is_short):
+                or budget._is_fragmented() or HEAP.is_short
+                or (store.codec is not None and store.codec.raw_bytes > store.codec.raw_max_bytes)):
             return False
         for count in range(EVICTED_MAX):
             victim = store.choose_victim(budget.order, budget.only_volatile, budget.samples)

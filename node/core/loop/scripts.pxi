@@ -5,10 +5,6 @@ whose extension module exports Lua's C API. These functions are looked up when a
 created. If that fails, as it does with the Windows wheels of `lupa`, scripts go through Python.
 """
 
-cdef extern from "system.h":
-    void *find_library(const char *path)
-    void *find_symbol(void *library, const char *name)
-
 cdef struct Lua:
     int (*gettop)(void *) noexcept
     void (*settop)(void *, int) noexcept

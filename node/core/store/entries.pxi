@@ -28,7 +28,12 @@ cdef enum:
     KIND_MASK = 56
     # This bit differs from the slot's `mark` while a snapshot still needs the key. See `saving.py`.
     MARK = 64
-    SHAPE_BITS = 7
+    # The value is compressed, or didn't shrink enough when that was tried. See `codec.pxi`.
+    COMPRESSED = 128
+    TRIED = 256
+    SHAPE_BITS = 9
+    # Not stored: tells `Store.write` that the form of the value has already been decided.
+    AS_IT_IS = 512
     # The maximum number of keys sampled to estimate a slot's memory usage.
     MEASURED_KEYS = 32
     # Layout of a table word: the hash, one bit that is set if the key has a TTL, and the address of
@@ -156,6 +161,8 @@ cdef bytes key_object(Entry *entry):
 cdef void free_entry(Entry *entry) noexcept:
     """Free an entry that has been removed from its table. This may run Python code."""
     cdef PyObject *value = reference_of(entry).value if entry.shape & OBJECT else NULL
+    if entry.shape & COMPRESSED:
+        count_compressed(entry, -1)
     deallocate(entry)
     if value != NULL:
         Py_DECREF(<object>value)

@@ -11,10 +11,10 @@ cdef int reply_encoding(Call call, int index) except -1:
     if entry == NULL:
         return call.reply_null()
     if not entry.shape & (OBJECT | KIND_MASK):
-        text = Word(value_of(entry), value_size(entry))
-        return call.reply_line(
-            b"$3\r\nraw\r\n" if text.size > EMBEDDED_MAX
-            else b"$3\r\nint\r\n" if is_integer(text) else b"$6\r\nembstr\r\n")
+        if expanded_size(entry) > EMBEDDED_MAX:
+            return call.reply_line(b"$3\r\nraw\r\n")
+        call._is_string(entry, &text)
+        return call.reply_line(b"$3\r\nint\r\n" if is_integer(text) else b"$6\r\nembstr\r\n")
     value = call.store.value_object(entry)
     name = value.encoding if isinstance(value, Collection) else call.store.encoding_name(value)
     return call.reply_text(word_in(name))
@@ -22,8 +22,9 @@ cdef int reply_encoding(Call call, int index) except -1:
 
 cdef inline bint is_self_contained(Entry *entry) noexcept:
     """Return whether the entry's bytes are the only state that the node keeps for its value."""
-    return not entry.shape & OBJECT and not (
-        entry.shape & KIND_MASK == HASH and value_of(entry)[0] & PACKED_TIMED)
+    if entry.shape & KIND_MASK == HASH:
+        return not (entry.shape & COMPRESSED or value_of(entry)[0] & PACKED_TIMED)
+    return not entry.shape & OBJECT
 
 
 cdef bint pass_key(Call call, Store target, bint is_copy, bint may_replace) except -1:
@@ -43,7 +44,7 @@ cdef bint pass_key(Call call, Store target, bint is_copy, bint may_replace) exce
             bytes_of(call.words[1]), target, bytes_of(call.words[2]),
             "copy" if is_copy else "rename", call.client.kernel.garbage if may_replace else None)
     store.write(&new.place, new.key.at, new.key.size, value_of(entry), value_size(entry),
-                end_ms_of(entry), entry.shape & KIND_MASK)
+                end_ms_of(entry), entry.shape & (KIND_MASK | COMPRESSED))
     if store.adaptive is None:
         new.place.entry.use = store.first_stamp() << 8 | (new.place.entry.use & 255)
     store.effects.dirty += 1

@@ -80,7 +80,7 @@ cdef class Saving(AccessStats):
                     add_saved(self, entry, &buffer, longest, encode)
                     entry.shape ^= MARK if only_unsaved else 0
                     count += 1
-                    work += entry_size(entry)
+                    work += work_of(entry)
                 else:
                     others.append(self._item(entry))
                     work += ITEM_BYTES + work_of(entry)
@@ -123,7 +123,7 @@ cdef inline bint is_inline_string(Entry *entry) noexcept:
 cdef size_t work_of(Entry *entry) noexcept:
     """Estimate the number of bytes to encode for an entry."""
     if not entry.shape & OBJECT:
-        return entry_size(entry)
+        return entry_size(entry) - value_size(entry) + expanded_size(entry)
     if isinstance(<object>reference_of(entry).value, Collection):
         return (<Collection>reference_of(entry).value).used_bytes
     return max(<uint64_t>UNMEASURED_BYTES, reference_of(entry).size)

@@ -13,7 +13,7 @@ cdef enum:
     LENGTH_32 = 0x80
     INTEGER_8 = 0xC0
     INTEGER_32 = 0xC2
-    COMPRESSED = 0xC3
+    LZF_STRING = 0xC3
     # The maximum ratio of decompressed to compressed size.
     LZF_RATIO_MAX = 89
 
@@ -109,7 +109,7 @@ cdef bint read_text(const unsigned char **at, const unsigned char *end, Buffer *
         text.at = space.at + 24 - text.size
         at[0] = here + 1 + width
         return True
-    if here[0] != COMPRESSED:
+    if here[0] != LZF_STRING:
         return False
     here += 1
     packed = read_length(&here, end)
@@ -229,6 +229,9 @@ cdef int add_saved(AccessStats store, Entry *entry, Buffer *buffer, size_t longe
     code = PLAIN_STRING
     add(buffer, &code, 1)
     add_saved_text(buffer, Word(key_of(entry), key_size(entry)), longest, encode)
+    if entry.shape & COMPRESSED:
+        value = expand_entry(entry)
+        return add_saved_text(buffer, word_in(value), longest, encode)
     return add_saved_text(buffer, Word(value_of(entry), value_size(entry)), longest, encode)
 
 

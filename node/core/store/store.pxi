@@ -16,6 +16,7 @@ cdef class Store(Saving):
     cdef public Limits limits
     #: Set on replicas, which rely on their primary to expire keys.
     cdef public bint is_replica
+    cdef public Codec codec
     cdef DefragCursor defrag
 
     def __init__(self, ClockBase clock, EffectsBase effects, MemoryBudget budget, seed=1):
@@ -58,18 +59,23 @@ cdef class Store(Saving):
     cdef object value_object(self, Entry *entry):
         cdef uint32_t kind = (entry.shape & KIND_MASK) >> KIND_SHIFT
         cdef Collection collection
+        cdef Word text
         if entry.shape & OBJECT:
             return <object>reference_of(entry).value
         if kind << KIND_SHIFT == EDITED:
-            return bytearray(PyBytes_FromStringAndSize(value_of(entry), value_size(entry)))
+            return bytearray(contents_of(entry))
         if not kind:
-            return PyBytes_FromStringAndSize(value_of(entry), value_size(entry))
+            return contents_of(entry)
+        text = Word(value_of(entry), value_size(entry))
+        if entry.shape & COMPRESSED:
+            expanded = expand_entry(entry)
+            text = word_in(expanded)
         if kind << KIND_SHIFT == EXTENSION:
-            return PACKED_CLASSES[<uint8_t>value_of(entry)[0]](
-                PyBytes_FromStringAndSize(value_of(entry) + 1, value_size(entry) - 1))
+            return PACKED_CLASSES[<uint8_t>text.at[0]](
+                PyBytes_FromStringAndSize(text.at + 1, text.size - 1))
         collection = new_collection(kind << KIND_SHIFT)
         collection.limits = self.limits
-        collection.load(value_of(entry), value_size(entry))
+        collection.load(text.at, text.size)
         collection.keep()
         return collection
 
@@ -99,6 +105,8 @@ cdef class Store(Saving):
         if may_change:
             self.preserve(&place, True)
         self.touch(&place)
+        if place.entry.shape & COMPRESSED and not may_change:
+            thaw_if_hot(self, &place)
         was_packed = not place.entry.shape & OBJECT
         value = self.value_object(place.entry)
         if may_change and was_packed and type(value) is not bytes:
@@ -147,8 +155,8 @@ cdef class Store(Saving):
         """
         cdef Entry *old = place.entry
         cdef Entry *entry = old
-        cdef uint32_t flags = (
-            kind | (VOLATILE if end_ms != NO_END else 0) | (LONG_KEY if size > 255 else 0))
+        cdef uint32_t flags = (kind & (AS_IT_IS - 1) | (VOLATILE if end_ms != NO_END else 0)
+                               | (LONG_KEY if size > 255 else 0))
         cdef size_t needed = (
             8 + size + length + 8 * ((flags & VOLATILE) + ((flags & LONG_KEY) >> 2)))
         cdef size_t before = memory_of(old) if old != NULL else 0
@@ -156,6 +164,8 @@ cdef class Store(Saving):
         cdef PyObject *freed = NULL
         cdef int64_t stamp = <int64_t>(old.use >> 8) if old != NULL else -1
         cdef char *at
+        if self.codec is not None and not kind & (OBJECT | COMPRESSED | AS_IT_IS):
+            return write_with_codec(self, place, Word(key, size), Word(value, length), end_ms, kind)
         if old != NULL:
             self.preserve(place, False)
             if old.shape & OBJECT:
@@ -166,6 +176,8 @@ cdef class Store(Saving):
                 raise MemoryError
         if old != NULL:
             self.lifetime_count -= old.shape & VOLATILE
+            if old.shape & COMPRESSED:
+                count_compressed(old, -1)
         if kind == OBJECT:
             note_reference(entry)
         entry.use = <uint32_t>size if size < 256 else 0
@@ -192,6 +204,8 @@ cdef class Store(Saving):
             if entry != old:
                 deallocate(old)
         place.entry = entry
+        if kind & COMPRESSED:
+            count_compressed(entry, 1)
         self.count_bytes(<int64_t>memory_of(entry) - <int64_t>before)
         self.stamp_written(place, stamp)
         if freed != NULL:
@@ -421,6 +435,16 @@ cdef class Store(Saving):
     def move_out(self, int64_t work, bint moves_all=False):
         self.defrag.work, self.defrag.moves_all = work, moves_all
         return defrag_step(self, &self.defrag)
+
+    def compress_some(self, uint64_t position, int64_t work, bint retries):
+        return compress_some(self, position, work, retries)
+
+    def sample_values(self, int attempts):
+        return sample_values(self, attempts)
+
+    def saved_bytes(self, bytes key):
+        cdef Entry *entry = self.find_object(key).entry
+        return 0 if entry == NULL else <int64_t>expanded_size(entry) - <int64_t>value_size(entry)
 
     def entry_bytes(self, bytes key):
         cdef Entry *entry = self.find_object(key).entry

@@ -9,6 +9,7 @@ from typing import Any, Final, TypeVar
 from ....slots.hashing import SLOT_COUNT, key_slot
 from ...errors import WRONG_TYPE
 from ..state import KEY_BYTES, LIFETIME_BYTES, ClockBase, EffectsBase, MemoryBudget
+from .codec import Codec
 from .removed import Removed
 from .saving import Saving
 
@@ -47,6 +48,8 @@ class Store(Saving):
         self.is_replica = False
         #: The thresholds at which collections switch encodings.
         self.limits: Any = None
+        #: None until value compression is enabled.
+        self.codec: Codec | None = None
         #: The last measured size of each collection.
         self._sizes: dict[bytes, int] = {}
 
@@ -449,6 +452,22 @@ class Store(Saving):
         `work` times 3 ns. It must not be called while a command is using any of them.
         """
         return False
+
+    def compress_some(self, position: int, work: int, retries: bool) -> int:
+        """Compress about `work` bytes of values that are raw or use an earlier dictionary.
+
+        Start at position 0, and continue at the returned position until that is 0. With `retries`,
+        include the values that didn't shrink before. Don't call this while a command is running.
+        """
+        raise NotImplementedError
+
+    def sample_values(self, attempts: int) -> list[bytes]:
+        """Look at random keys, and return the values that are candidates for compression."""
+        raise NotImplementedError
+
+    def saved_bytes(self, key: bytes) -> int:
+        """Return the number of bytes that compression saves for a key."""
+        raise NotImplementedError
 
     def _weight_of(self, key: bytes) -> int:
         return self._entry_bytes(key, self.stored(key)) + KEY_BYTES

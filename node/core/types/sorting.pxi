@@ -37,6 +37,9 @@ cdef class Rows:
     cdef Ranked *all
     # Storage for formatted integers, which collections don't store as strings.
     cdef char *figures
+    cdef Call call
+    # The distinct expanded values that the keys of the rows point into.
+    cdef dict expanded
 
     def __dealloc__(self):
         free(self.all)
@@ -86,9 +89,18 @@ cdef class Rows:
     cdef inline Word text(self, int64_t index) noexcept:
         return self.all[index].text
 
-    cdef inline int weigh(self, int64_t index, double weight, Word key) noexcept:
+    cdef inline int weigh(self, int64_t index, double weight, Word key) except -1:
+        if self.call.expanded_other is not None:
+            key = self._kept(key)
         self.all[index].weight, self.all[index].key = weight, key
         return 0
+
+    cdef Word _kept(self, Word key) except *:
+        """Return a lasting copy of a key, which may point into a value that was just expanded."""
+        copy = object_of(&key)
+        self.call.expanded_other = None
+        self.expanded = self.expanded or {}
+        return word_in(self.expanded.setdefault(copy, copy))
 
     cdef int reverse(self) noexcept:
         cdef int64_t index
@@ -122,6 +134,7 @@ cdef Rows rows_at(Call call, int index):
     cdef uint32_t kind = LIST if entry == NULL else kind_of(entry)
     if kind != LIST and kind != SET and kind != ZSET:
         raise WRONG_TYPE
+    rows.call = call
     rows.is_list, rows.is_set = kind == LIST, kind == SET
     if entry == NULL:
         return rows

@@ -1,0 +1,256 @@
+"""Compress and expand the values of entries. See `codec.py` and `dictionaries.py`.
+
+A compressed value is the number of its dictionary, its original size in two bytes, and a zstd
+block. Entries move between stores and outlive them, so the numbers are unique in the process.
+
+The zstd module usually exports the library's C functions. Calling them directly is several times
+faster for short values, and keeps the GIL. If they can't be found, the module is called instead.
+"""
+
+from .store import dictionaries
+
+cdef extern from "system.h":
+    void *find_library(const char *path)
+    void *find_symbol(void *library, const char *name)
+
+cdef enum:
+    COMPRESSED_HEADER = 3
+    CANDIDATE_MIN = 64
+    THAW_ODDS = 16
+    WASTED_MAX = 262144
+    RETRY_ODDS = 16
+    CODERS_MAX = 256
+    # The headers of a frame and its block, as `expand_block` writes them.
+    FRAME_HEADERS = 12
+    LAST_COMPRESSED_BLOCK = 5
+    # Enough for the frame of any inline value, even if it doesn't shrink.
+    FRAME_BYTES = 66560
+
+cdef struct Zstd:
+    void *(*createCCtx)() noexcept
+    void *(*createDCtx)() noexcept
+    void *(*createCDict)(const char *, size_t, int) noexcept
+    void *(*createDDict)(const char *, size_t) noexcept
+    size_t (*freeCCtx)(void *) noexcept
+    size_t (*freeDCtx)(void *) noexcept
+    size_t (*freeCDict)(void *) noexcept
+    size_t (*freeDDict)(void *) noexcept
+    size_t (*compress_usingCDict)(void *, char *, size_t, const char *, size_t, void *) noexcept
+    size_t (*decompress_usingDDict)(void *, char *, size_t, const char *, size_t, void *) noexcept
+
+cdef Zstd zstd
+# The working memory of all direct calls, which the GIL protects. It exists while a `Coder` uses it.
+cdef void *COMPRESSING = NULL
+cdef void *EXPANDING = NULL
+cdef int DIRECT_CODERS = 0
+cdef char FRAME[FRAME_BYTES]
+# Borrowed references, indexed by number. All values of a `Coder` together own one reference to it.
+cdef PyObject *CODERS[CODERS_MAX]
+
+
+cdef bint find_zstd(bytes path):
+    """Look up zstd's C API in an extension module that is already loaded."""
+    cdef void *library = find_library(path) if path else NULL
+    cdef void **function = <void **>&zstd
+    cdef void *found
+    if library == NULL:
+        return False
+    for name in (b"createCCtx", b"createDCtx", b"createCDict", b"createDDict", b"freeCCtx",
+                 b"freeDCtx", b"freeCDict", b"freeDDict", b"compress_usingCDict",
+                 b"decompress_usingDDict"):
+        found = find_symbol(library, b"ZSTD_" + name)
+        if found == NULL:
+            return False
+        function[0] = found
+        function += 1
+    return True
+
+
+@cython.final
+cdef class Coder:
+    cdef readonly int64_t value_count, saved_bytes
+    cdef int number
+    cdef Codec codec
+    # The dictionary for calls through Python, or None if the C functions are called directly.
+    cdef object dictionary
+    cdef bint is_direct
+    cdef void *for_compressing
+    cdef void *for_expanding
+
+    def __cinit__(self, Codec codec, int number, bytes content):
+        global COMPRESSING, EXPANDING, DIRECT_CODERS
+        self.codec, self.number = codec, number
+        CODERS[number] = <PyObject *>self
+        if not find_zstd(dictionaries.library_path().encode(errors="surrogateescape")):
+            self.dictionary = dictionaries.Dictionary(content)
+            return
+        self.is_direct = True
+        DIRECT_CODERS += 1
+        if COMPRESSING == NULL:
+            COMPRESSING = zstd.createCCtx()
+        if EXPANDING == NULL:
+            EXPANDING = zstd.createDCtx()
+        self.for_compressing = zstd.createCDict(content, len(content), dictionaries.LEVEL)
+        self.for_expanding = zstd.createDDict(content, len(content))
+        if (COMPRESSING == NULL or EXPANDING == NULL or self.for_compressing == NULL
+                or self.for_expanding == NULL):
+            raise MemoryError
+
+    def __dealloc__(self):
+        global COMPRESSING, EXPANDING, DIRECT_CODERS
+        CODERS[self.number] = NULL
+        if self.is_direct:
+            zstd.freeCDict(self.for_compressing)
+            zstd.freeDDict(self.for_expanding)
+            DIRECT_CODERS -= 1
+            if not DIRECT_CODERS:
+                zstd.freeCCtx(COMPRESSING)
+                zstd.freeDCtx(EXPANDING)
+                COMPRESSING = EXPANDING = NULL
+
+    cdef bytes compress(self, Word value, size_t most):
+        """Return the stored form of a value, or None unless its block has at most `most` bytes."""
+        cdef size_t size, start, is_one_segment, size_flag, id_flag
+        cdef Word found
+        if not self.is_direct:
+            block = self.dictionary.compress(PyBytes_FromStringAndSize(value.at, value.size))
+            if block is None or <size_t>len(block) > most:
+                return None
+            return self.stored_form(word_in(block), value.size)
+        size = zstd.compress_usingCDict(
+            COMPRESSING, FRAME, FRAME_BYTES, value.at, value.size, self.for_compressing)
+        # An error, which can only be a lack of memory, is a huge number.
+        if size > FRAME_BYTES:
+            return None
+        is_one_segment, size_flag, id_flag = FRAME[4] >> 5 & 1, FRAME[4] >> 6 & 3, FRAME[4] & 3
+        start = (6 - is_one_segment + (1 << id_flag >> 1)
+                 + (1 << size_flag if size_flag else is_one_segment))
+        if FRAME[start] & 7 != LAST_COMPRESSED_BLOCK or size - start - 3 > most:
+            return None
+        found.at, found.size = &FRAME[start + 3], size - start - 3
+        return self.stored_form(found, value.size)
+
+    cdef bytes stored_form(self, Word block, size_t size):
+        cdef bytes form = PyBytes_FromStringAndSize(NULL, COMPRESSED_HEADER + block.size)
+        cdef char *at = PyBytes_AS_STRING(form)
+        at[0], at[1], at[2] = <char>self.number, <char>size, <char>(size >> 8)
+        memcpy(at + COMPRESSED_HEADER, block.at, block.size)
+        return form
+
+    cdef bytes expand(self, Word block, size_t size):
+        cdef size_t header = block.size << 3 | LAST_COMPRESSED_BLOCK
+        cdef bytes value
+        if not self.is_direct:
+            return self.dictionary.expand(PyBytes_FromStringAndSize(block.at, block.size), size)
+        value = PyBytes_FromStringAndSize(NULL, size)
+        memcpy(FRAME, <const char *>b"\x28\xb5\x2f\xfd\xa0\0\0\0\0", 9)
+        FRAME[5], FRAME[6] = <char>size, <char>(size >> 8)
+        FRAME[9], FRAME[10], FRAME[11] = <char>header, <char>(header >> 8), <char>(header >> 16)
+        memcpy(FRAME + FRAME_HEADERS, block.at, block.size)
+        if zstd.decompress_usingDDict(EXPANDING, PyBytes_AS_STRING(value), size, FRAME,
+                                      FRAME_HEADERS + block.size, self.for_expanding) != size:
+            raise RuntimeError("a compressed value in memory is damaged")
+        return value
+
+
+@cython.final
+cdef class Codec:
+    cdef readonly Coder current
+    cdef list retired
+    cdef public int64_t begin_bytes, thaw_below_bytes, raw_bytes, raw_max_bytes
+    cdef public bint is_forced
+    cdef public int64_t offered_bytes, stored_bytes, compressions, expansions, thaws
+    cdef public int64_t compressing_ns, expanding_ns
+    cdef int64_t wasted_bytes, skipped_count
+
+    def __init__(self, timer):
+        self.retired, self.raw_max_bytes = [], INT64_MAX
+
+    def adopt(self, bytes content):
+        cdef Coder coder = None
+        cdef int number = 0
+        if content is not None:
+            while CODERS[number] != NULL:
+                number += 1
+                if number == CODERS_MAX:
+                    return False
+            coder = Coder(self, number, content)
+        if self.current is not None:
+            self.retired.append(self.current)
+        self.current, self.wasted_bytes = coder, 0
+        self.usage()
+        return True
+
+    def usage(self):
+        self.retired = [each for each in self.retired if each.value_count]
+        coders = self.retired if self.current is None else [*self.retired, self.current]
+        value_count = sum([each.value_count for each in coders])
+        return len(coders), value_count, sum([each.saved_bytes for each in coders])
+
+    cdef inline bint is_candidate(self, size_t size) noexcept:
+        return size >= CANDIDATE_MIN or self.is_forced
+
+    cdef bytes compress(self, Word value):
+        cdef int64_t size = value.size, started
+        cdef bytes form
+        if self.wasted_bytes >= WASTED_MAX:
+            self.skipped_count += 1
+            if self.skipped_count % RETRY_ODDS:
+                return None
+        started = now_ns()
+        form = self.current.compress(value, max(0, size - size // 8 - COMPRESSED_HEADER))
+        self.compressions += 1
+        self.compressing_ns += now_ns() - started
+        if form is not None:
+            self.wasted_bytes = max(0, self.wasted_bytes - RETRY_ODDS * (size - len(form)))
+        elif self.is_forced:
+            form = self.current.stored_form(value, size)
+        else:
+            self.wasted_bytes = min(self.wasted_bytes + size, 2 * WASTED_MAX)
+        return form
+
+
+# --- entries --------------------------------------------------------------------------------------
+
+
+cdef inline Coder coder_of(Entry *entry):
+    return <Coder>CODERS[<uint8_t>value_of(entry)[0]]
+
+
+cdef inline size_t expanded_size(Entry *entry) noexcept:
+    """Return the size of an inline value as clients see it."""
+    if not entry.shape & COMPRESSED:
+        return value_size(entry)
+    return <uint8_t>value_of(entry)[1] | <size_t><uint8_t>value_of(entry)[2] << 8
+
+
+cdef void count_compressed(Entry *entry, int more) noexcept:
+    """Count a compressed entry that was created (1) or is about to be freed (-1)."""
+    cdef Coder coder = coder_of(entry)
+    if not coder.value_count:
+        Py_INCREF(coder)
+    coder.value_count += more
+    coder.saved_bytes += more * (<int64_t>expanded_size(entry) - <int64_t>value_size(entry))
+    if not coder.value_count:
+        Py_DECREF(coder)
+
+
+cdef inline bytes contents_of(Entry *entry):
+    """Return a copy of an inline value, expanded if necessary."""
+    if entry.shape & COMPRESSED:
+        return expand_entry(entry)
+    return PyBytes_FromStringAndSize(value_of(entry), value_size(entry))
+
+
+cdef bytes expand_entry(Entry *entry):
+    cdef Coder coder = coder_of(entry)
+    cdef Word block = Word(
+        value_of(entry) + COMPRESSED_HEADER, value_size(entry) - COMPRESSED_HEADER)
+    cdef int64_t started
+    if block.size == expanded_size(entry):
+        return PyBytes_FromStringAndSize(block.at, block.size)
+    started = now_ns()
+    value = coder.expand(block, expanded_size(entry))
+    coder.codec.expansions += 1
+    coder.codec.expanding_ns += now_ns() - started
+    return value

@@ -1,0 +1,120 @@
+"""The state of a node's value compression. `data/compression.py` decides how it is set.
+
+A value is *raw* if it could be compressed but hasn't been tried yet. It is *thawed* when it is
+stored raw again because it is used often.
+"""
+
+from collections.abc import Callable
+from typing import Final
+
+from .dictionaries import VALUE_MIN_BYTES, Dictionary, is_worthwhile
+
+#: A compressed value starts with the number of its dictionary and its original size.
+HEADER_BYTES: Final = 3
+#: One in this many reads or overwrites thaws a value.
+THAW_ODDS: Final = 16
+#: After failed attempts on this many bytes, only one value in `_RETRY_ODDS` is tried. Each byte
+#: that is saved makes up for `_RETRY_ODDS` bytes of failures.
+_WASTED_MAX_BYTES: Final = 256 * 1024
+_RETRY_ODDS: Final = 16
+
+
+class Coder:
+    """A dictionary and the statistics of the values that use it."""
+
+    def __init__(self, content: bytes) -> None:
+        self.dictionary = Dictionary(content)
+        self.value_count = self.saved_bytes = 0
+
+
+class Compressed:
+    """A compressed value. A block as long as the value is the value itself."""
+
+    __slots__ = ("block", "coder", "size")
+
+    def __init__(self, coder: Coder, block: bytes, size: int) -> None:
+        self.coder, self.block, self.size = coder, block, size
+        coder.value_count += 1
+        coder.saved_bytes += size - len(self)
+
+    def __len__(self) -> int:
+        return HEADER_BYTES + len(self.block)
+
+    def __del__(self) -> None:
+        self.coder.value_count -= 1
+        self.coder.saved_bytes -= self.size - len(self)
+
+
+class Codec:
+    """The dictionaries, thresholds and statistics that all stores of a node share."""
+
+    def __init__(self, timer: Callable[[], int]) -> None:
+        self._timer = timer
+        self.current: Coder | None = None
+        #: Earlier dictionaries. Each is freed with its last value.
+        self._retired: list[Coder] = []
+        #: Values are only compressed while the store's budget has at least this many bytes in use.
+        self.begin_bytes = 0
+        #: Values are only thawed while it has fewer than this many.
+        self.thaw_below_bytes = 0
+        #: For tests: compress all values, even if they are short, grow or are used often.
+        self.is_forced = False
+        #: The size of the raw values that were stored since the last reset. Deletions don't count.
+        self.raw_bytes = 0
+        #: Above this, the loop doesn't evict keys by itself, because compressing may be enough.
+        self.raw_max_bytes = 1 << 62
+        #: The size of all candidates for compression that were written, before and after it.
+        self.offered_bytes = self.stored_bytes = 0
+        self.compressions = self.expansions = self.thaws = 0
+        self.compressing_ns = self.expanding_ns = 0
+        self._wasted_bytes = self._skipped_count = 0
+
+    def adopt(self, content: bytes | None) -> bool:
+        """Use another dictionary, or none, for new values. Return False if there are too many."""
+        if self.current is not None:
+            self._retired.append(self.current)
+        self.current = None if content is None else Coder(content)
+        self._wasted_bytes = 0
+        self.usage()
+        return True
+
+    def usage(self) -> tuple[int, int, int]:
+        """Return the number of dictionaries, of compressed values, and of bytes that they save."""
+        self._retired = [each for each in self._retired if each.value_count]
+        coders = self._retired if self.current is None else [*self._retired, self.current]
+        value_count = sum(each.value_count for each in coders)
+        return len(coders), value_count, sum(each.saved_bytes for each in coders)
+
+    def is_candidate(self, size: int) -> bool:
+        """Return whether a value is long enough to be compressed."""
+        return size >= VALUE_MIN_BYTES or self.is_forced
+
+    def compress(self, value: bytes) -> Compressed | None:
+        """Compress a value with the current dictionary. Return None if that isn't worthwhile."""
+        assert self.current is not None
+        size = len(value)
+        if self._wasted_bytes >= _WASTED_MAX_BYTES:
+            self._skipped_count += 1
+            if self._skipped_count % _RETRY_ODDS:
+                return None
+        started_ns = self._timer()
+        block = self.current.dictionary.compress(value)
+        self.compressions += 1
+        self.compressing_ns += self._timer() - started_ns
+        if block is not None and is_worthwhile(size, len(block)):
+            self._wasted_bytes = max(0, self._wasted_bytes - _RETRY_ODDS * (size - len(block)))
+            return Compressed(self.current, block, size)
+        if self.is_forced:
+            return Compressed(self.current, value, size)
+        self._wasted_bytes = min(self._wasted_bytes + size, 2 * _WASTED_MAX_BYTES)
+        return None
+
+    def expand(self, value: Compressed) -> bytes:
+        """Return the original of a compressed value."""
+        if len(value.block) == value.size:
+            return value.block
+        started_ns = self._timer()
+        original = value.coder.dictionary.expand(value.block, value.size)
+        self.expansions += 1
+        self.expanding_ns += self._timer() - started_ns
+        return original

@@ -1,0 +1,137 @@
+"""Decide which values of a store are compressed, and when. See `compression.py`."""
+
+cdef enum:
+    # The cost of visiting a key, and the fixed cost of compressing it, in bytes of work.
+    VISIT_BYTES = 4
+    ATTEMPT_BYTES = 256
+
+
+cdef int write_with_codec(Store store, Place *place, Word key, Word value, int64_t end_ms,
+                          uint32_t kind) except -1:
+    """Like `Store.write`, but compress the value first if appropriate."""
+    cdef Codec codec = store.codec
+    cdef Entry *old = place.entry
+    cdef bytes form
+    if codec.is_candidate(value.size):
+        codec.offered_bytes += value.size
+        if is_compressing(store) and should_compress_now(store, old, kind):
+            form = codec.compress(value)
+            kind |= TRIED if form is None else COMPRESSED
+            if form is not None:
+                value = word_in(form)
+        else:
+            codec.raw_bytes += value.size
+        codec.stored_bytes += value.size
+    if old != NULL and is_raw(codec, old):
+        codec.raw_bytes = max(0, codec.raw_bytes - <int64_t>value_size(old))
+    return store.write(place, key.at, key.size, value.at, value.size, end_ms, kind | AS_IT_IS)
+
+
+cdef inline bint is_compressing(Store store) noexcept:
+    return store.codec.current is not None and store.budget.used_bytes >= store.codec.begin_bytes
+
+
+cdef inline bint is_raw(Codec codec, Entry *entry) noexcept:
+    return not entry.shape & (OBJECT | COMPRESSED | TRIED) and codec.is_candidate(value_size(entry))
+
+
+cdef bint should_compress_now(Store store, Entry *old, uint32_t kind) noexcept:
+    if kind == EDITED:
+        return False  # The command is about to modify these bytes.
+    if old == NULL or old.shape & OBJECT or store.codec.is_forced:
+        return True
+    return not kind and old.shape & (COMPRESSED | TRIED) != 0 and not may_thaw(store)
+
+
+cdef inline bint may_thaw(Store store) noexcept:
+    return (store.codec is not None and store.budget.used_bytes < store.codec.thaw_below_bytes
+            and not store.draw(THAW_ODDS))
+
+
+cdef int thaw_if_hot(Store store, Place *place) except -1:
+    """Sometimes store a compressed value raw. This moves the entry, so nothing may point to it."""
+    cdef bytes value
+    if may_thaw(store):
+        value = expand_entry(place.entry)
+        if recode(store, place, value, 0):
+            store.codec.raw_bytes += len(value)
+            store.codec.thaws += 1
+    return 0
+
+
+cdef bint recode(Store store, Place *place, bytes form, uint32_t flag) noexcept:
+    """Store the same value in another form. Return False if there is no memory for it.
+
+    This is neither a change nor an access, so the key keeps its statistics and its `MARK`.
+    """
+    cdef Entry *old = place.entry
+    cdef size_t head = value_of(old) - <char *>old, size = PyBytes_GET_SIZE(form)
+    cdef Entry *entry = <Entry *>allocate(head + size)
+    if entry == NULL:
+        return False
+    memcpy(entry, old, head)
+    memcpy(<char *>entry + head, PyBytes_AS_STRING(form), size)
+    entry.shape = <uint32_t>size << SHAPE_BITS | old.shape & (COMPRESSED - 1) | flag
+    store.table_at(place).words[place.index] = word_of(place.hash, entry)
+    store.count_bytes(<int64_t>memory_of(entry) - <int64_t>memory_of(old))
+    if flag & COMPRESSED:
+        count_compressed(entry, 1)
+    place.entry = entry
+    free_entry(old)
+    return True
+
+
+cdef int64_t compress_entry(Store store, Entry *entry, bint retries) except -1:
+    """Compress a value that is raw or uses an earlier dictionary. Return the bytes of work."""
+    cdef Codec codec = store.codec
+    cdef Place place
+    cdef bytes value, form
+    if entry.shape & COMPRESSED:
+        if coder_of(entry) is codec.current:
+            return VISIT_BYTES
+    elif not (is_raw(codec, entry) or (retries and entry.shape & TRIED)):
+        return VISIT_BYTES
+    value = contents_of(entry)
+    form = codec.compress(word_in(value))
+    place = store.find(key_of(entry), key_size(entry))
+    if form is None and not entry.shape & COMPRESSED:
+        entry.shape |= TRIED
+    elif form is not None:
+        recode(store, &place, form, COMPRESSED)
+    elif store.budget.used_bytes < codec.thaw_below_bytes:
+        recode(store, &place, value, TRIED)
+    return ATTEMPT_BYTES + len(value)
+
+
+cdef int64_t compress_some(Store store, uint64_t position, int64_t work, bint retries) except -1:
+    cdef uint32_t number = position % SLOT_COUNT
+    cdef uint64_t start = position // SLOT_COUNT
+    cdef Buffer entries
+    cdef Entry *entry
+    if store.codec is None or store.codec.current is None:
+        return 0
+    memset(&entries, 0, sizeof(entries))
+    try:
+        while True:
+            entries.size = 0
+            start = store.gather(number, start, 1, &entries)
+            for entry in (<Entry **>entries.at)[:entries.size // sizeof(Entry *)]:
+                work -= compress_entry(store, entry, retries)
+            if not start:
+                number = store.next_filled(number + 1)
+                if number == SLOT_COUNT:
+                    return 0
+            if work <= 0:
+                return start * SLOT_COUNT + number
+    finally:
+        free(entries.at)
+
+
+cdef list sample_values(Store store, int attempts):
+    cdef list values = []
+    cdef Entry *entry
+    for _ in range(attempts if store.count else 0):
+        entry = store.random_place().entry
+        if not entry.shape & OBJECT and expanded_size(entry) >= CANDIDATE_MIN:
+            values.append(contents_of(entry))
+    return values
