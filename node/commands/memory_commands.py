@@ -72,6 +72,8 @@ def stats(
         "lua.caches": scripts.size_bytes,
         "functions.caches": functions.size_bytes,
     }
+    if use.dictionaries:
+        figures["compression.dictionaries"] = use.dictionaries
     for database, count in databases:
         figures[f"db.{database.index}"] = {
             "overhead.hashtable.main": count * KEY_BYTES,

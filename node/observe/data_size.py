@@ -31,6 +31,8 @@ class MemoryUse:
     clients: int
     #: The table of keys that clients have cached.
     tracking: int
+    #: The dictionaries of value compression.
+    dictionaries: int
     #: Unsent output for replicas.
     replicas: int
     backlog: int
@@ -45,7 +47,7 @@ class MemoryUse:
     @property
     def total(self) -> int:
         """The value of `used_memory`."""
-        return self.data + self.clients + self.tracking + self.uncounted
+        return self.data + self.clients + self.tracking + self.dictionaries + self.uncounted
 
 
 def memory_use(
@@ -67,6 +69,7 @@ def memory_use(
         + (0 if kernel.keyspace.adaptive is None else kernel.keyspace.adaptive.ghost_bytes),
         clients=clients_bytes(clients),
         tracking=clients.tracking_bytes,
+        dictionaries=kernel.compression.used_bytes,
         replicas=kept,
         backlog=held - kept,
         aof_buffer=persistence.files.aof_buffer_bytes(),

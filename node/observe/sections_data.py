@@ -83,7 +83,7 @@ class MemoryReport:
 
     @property
     def overhead(self) -> int:
-        """Memory other than data: TTLs and buffers."""
+        """Memory other than data: TTLs, buffers and compression dictionaries."""
         return self.used - self.use.data + self.lifetimes
 
     @property
@@ -202,6 +202,18 @@ def memory(
         ("active_defrag_running", int(kernel.defrag.is_running)),
         ("lazyfree_pending_objects", kernel.garbage.pending),
         ("lazyfreed_objects", 0),
+        *_compression_fields(kernel, use),
+    ]
+
+
+def _compression_fields(kernel: Kernel, use: MemoryUse) -> Sequence[Field]:
+    dictionary_count, value_count, saved_bytes = kernel.compression.codec.usage()
+    return [
+        ("compression_enabled", int(kernel.config.value_compression)),
+        ("compression_values", value_count),
+        ("compression_saved_bytes", saved_bytes),
+        ("compression_dictionaries", dictionary_count),
+        ("mem_compression", use.dictionaries),
     ]
 
 

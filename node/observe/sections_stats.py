@@ -84,6 +84,7 @@ def stats(
         ("active_defrag_key_misses", 0),
         ("total_active_defrag_time", kernel.chores["defrag"].spent_ns // 1_000_000),
         ("current_active_defrag_time", 0),
+        *_compression_fields(kernel),
         *_tracking_fields(tracking),
         ("unexpected_error_replies", kernel.records.unexpected_errors),
         ("total_error_replies", kernel.records.error_total),
@@ -164,6 +165,19 @@ def _evictions(
         ("evicted_keys", kernel.keyspace.budget.evicted_count),
         ("evicted_clients", client_eviction.evicted_count),
         ("evicted_scripts", scripts.evicted_count),
+    ]
+
+
+def _compression_fields(kernel: Kernel) -> Sequence[Field]:
+    compression, codec = kernel.compression, kernel.compression.codec
+    return [
+        ("compression_trainings", compression.training_count),
+        ("compression_rounds", compression.round_count),
+        ("compression_compressions", codec.compressions),
+        ("compression_expansions", codec.expansions),
+        ("compression_thaws", codec.thaws),
+        ("compression_compress_seconds", f"{codec.compressing_ns / 1e9:.6f}"),
+        ("compression_expand_seconds", f"{codec.expanding_ns / 1e9:.6f}"),
     ]
 
 
