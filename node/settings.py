@@ -123,6 +123,11 @@ def _apply_compression(kernel: Kernel) -> str | None:
         kernel.compression.configure(kernel.config.value_compression, kernel.config.maxmemory)
     except MissingLibraryError as missing:
         return str(missing)
+    if kernel.config.value_compression and not kernel.config.maxmemory:
+        kernel.log.warning(
+            "value-compression has no effect without maxmemory, because values are only compressed "
+            "once half of that limit is in use. Set maxmemory to a size or to auto."
+        )
     return None
 
 

@@ -8,15 +8,19 @@ the two jobs that take longer:
 
 A new dictionary is trained on all data and then applied to all data. A node therefore never depends
 on dictionaries that a restart or a replica couldn't find again.
+
+Both normally run in the background. If memory fills up first, the chore is *behind*: writers wait
+for it (see `features/eviction.py`), and so does loading.
 """
 
 from collections.abc import Callable, Generator, Iterator
-from functools import partial
+from contextlib import suppress
 from typing import Any, Final
 
 from attrs import frozen
 
-from ..core import Codec
+from ..callbacks import do_nothing
+from ..core import NO_EVICTION, Codec
 from ..core.store.dictionaries import Dictionary, is_worthwhile, load_zstd, train
 from .chores import Chores
 from .database import Database
@@ -27,10 +31,22 @@ RunJob = Callable[[Callable[[], Any], Callable[[Any, BaseException | None], None
 
 #: The approximate memory of a dictionary with its tables and zstd's working memory.
 DICTIONARY_BYTES: Final = 1 << 20
-#: A round starts when 1/N of `maxmemory` has been stored raw.
+#: A dictionary isn't replaced while values still use this many.
+_DICTIONARIES_MAX: Final = 4
+#: Memory is close to the limit when less than 1/N of `maxmemory` is free.
+_CLOSE_PART: Final = 16
+#: A round starts when 1/N of `maxmemory` has been stored raw. In a full cache, raw values displace
+#: keys, so reads alone may thaw less than that. Even less is worth a round if a write would fail.
 _RAW_PART: Final = 16
-#: Sampling stops at this many bytes or values, or after looking at this many keys.
-_SAMPLE_BYTES: Final = 2 << 20
+_THAWED_PART: Final = 64
+_LAST_RESORT_PART: Final = 1024
+#: Eviction only waits for a round if the previous one freed 1/N of `maxmemory`.
+_USEFUL_PART: Final = 256
+#: Sampling stops at 1/N of `maxmemory` within these bounds, at this many values, or after looking
+#: at this many keys.
+_SAMPLE_PART: Final = 32
+_SAMPLE_MIN_BYTES: Final = 256 << 10
+_SAMPLE_MAX_BYTES: Final = 2 << 20
 _SAMPLES_MAX: Final = 12_000
 _ATTEMPTS_MAX: Final = 50_000
 #: One sample in this many is used to measure the dictionary instead of to train it.
@@ -39,10 +55,14 @@ _TESTED_PART: Final = 8
 _GAIN_MIN: Final = 1 / 32
 #: A new dictionary must shrink the values to this fraction of their size with the current one.
 _BETTER: Final = 0.9
-#: The compression ratio is checked each time 1/N of `maxmemory` has been written.
-_CHECK_PART: Final = 8
-#: Training is repeated after at most this many checks, even if the ratio hasn't changed.
-_CHECKS_MAX: Final = 32
+#: Training is repeated when the compression ratio of all data falls to this fraction of its peak,
+_WORSE: Final = 7 / 8
+#: when memory is close to the limit after growing by 1/N of `maxmemory`,
+_GROWTH_PART: Final = 8
+#: and after a pause, measured in multiples of `maxmemory` written. It doubles within these bounds.
+_PAUSE_MIN: Final = 1 / 2
+_PAUSE_MAX: Final = 16
+_NEVER_BYTES: Final = 1 << 62
 #: The amount of work between two reads of the clock, about 0.1 ms.
 _WORK_BYTES: Final = 8192
 _SAMPLED_AT_ONCE: Final = 8
@@ -64,6 +84,26 @@ class Trial:
         return gain >= max(_GAIN_MIN, 2 * DICTIONARY_BYTES / limit_bytes)
 
 
+class _Job:
+    """The part of a training that runs in a thread.
+
+    The result is stored here rather than passed to the loop, so that it's also available while the
+    node loads its data before the loop has started.
+    """
+
+    def __init__(self, samples: list[bytes]) -> None:
+        self._samples = samples
+        self.content: bytes | None = None
+        self.is_done = False
+
+    def run(self) -> None:
+        """Train a dictionary, and free the samples."""
+        try:
+            self.content = train(self._samples) or self.content
+        finally:
+            self._samples, self.is_done = [], True
+
+
 def _run_at_once(job: Callable[[], Any], done: Callable[[Any, BaseException | None], None]) -> None:
     done(job(), None)
 
@@ -79,57 +119,109 @@ def compressed_size(dictionary: Dictionary | None, value: bytes) -> int:
 class Compression:
     """A node's "compression" chore."""
 
-    def __init__(self, keyspace: Keyspace, chores: Chores, timer: Callable[[], int]) -> None:
-        self._keyspace = keyspace
+    def __init__(
+        self,
+        keyspace: Keyspace,
+        chores: Chores,
+        timer: Callable[[], int],
+        warn: Callable[[str], None],
+    ) -> None:
+        self._own_keyspace = self._keyspace = keyspace
+        self._warn = warn
         self.codec: Final = Codec(timer)
         #: A server replaces this, so that training doesn't block its clients.
         self.run_job: RunJob = _run_at_once
+        #: Called when `is_behind`, `used_bytes` or the size of the data may have changed.
+        self.on_progress: Callable[[], None] = do_nothing
         self.training_count = self.round_count = 0
+        self._maxmemory_bytes = 0
         #: `maxmemory`, or 0 while compression is disabled.
         self._limit_bytes = 0
+        #: The part of `maxmemory` that isn't available for data.
+        self._overhead_bytes = 0
         #: The content of the current dictionary.
         self._content: bytes | None = None
-        #: The steps of the training in progress. A step yields False to wait for the thread.
-        self._training: Iterator[bool] | None = None
-        self._is_waiting = False
+        self._training: Iterator[None] | None = None
+        #: The most recent job. It outlives a canceled training, and delays the next one.
+        self._job: _Job | None = None
+        self._sample_bytes = 0
         self._round: Iterator[None] | None = None
-        #: Whether the next round must visit all values again, because the dictionary is new.
+        #: Whether all values have yet to be visited with the current dictionary.
         self._has_new_dictionary = False
-        #: The codec's `offered_bytes` and `stored_bytes` at the last check of the ratio.
-        self._checked = (0, 0)
-        self._expected_ratio = 1.0
-        #: The number of checks until the next training, and between the last two.
-        self._checks_left, self._checks_between = 0, 1
+        #: Whether the current or next round is expected to free enough to be worth waiting for.
+        self._is_round_useful = True
+        #: Whether writes would be rejected without the work in progress.
+        self._is_last_resort = False
+        #: The codec's `offered_bytes` at the start of the last round and after the last training.
+        self._offered_at_round = self._offered_at_training = 0
+        #: The number of times that `maxmemory` must be written before the next training.
+        self._pause = 0.0
+        #: The lowest memory usage and the highest compression ratio since the last training.
+        self._least_bytes, self._best_ratio = 0, 1.0
+        self._has_worsened = False
         self._chore = chores.add("compression", self._step, self._backlog, high_backlog=1)
 
     def configure(self, is_enabled: bool, maxmemory_bytes: int) -> None:
         """Apply the directives. May raise MissingLibraryError.
 
         Disabling compression doesn't expand all values, since they may not fit. They are thawed
-        when they are used.
+        when they are used, and the dictionary is freed with the last one.
         """
         if is_enabled:
             load_zstd()
+            self._own_keyspace.use_codec(self.codec)
             self._keyspace.use_codec(self.codec)
-        self._limit_bytes = maxmemory_bytes if is_enabled else 0
-        self.codec.begin_bytes = self._limit_bytes // 2
-        self.codec.thaw_below_bytes = maxmemory_bytes or 1 << 62
-        if self._limit_bytes:
-            self._checks_left = 0
-        else:
-            self.discard_dictionary()
+        limit_bytes = maxmemory_bytes if is_enabled else 0
+        if maxmemory_bytes != self._maxmemory_bytes:
+            self._least_bytes = 0
+        elif not self._limit_bytes:
+            # A cache that is already full keeps evicting, instead of waiting for the training.
+            self._least_bytes = self._data_bytes
+        if limit_bytes != self._limit_bytes and self._content is None:
+            self._pause = 0
+        self._maxmemory_bytes, self._limit_bytes = maxmemory_bytes, limit_bytes
+        if not limit_bytes:
+            self._cancel()
+        self.on_tick()
+        self.on_progress()
+
+    def set_overhead(self, size_bytes: int) -> None:
+        """Set the part of `maxmemory` that isn't available for data."""
+        self._overhead_bytes = size_bytes
+        self._publish()
+
+    def follow(self, keyspace: Keyspace | None) -> None:
+        """Work on a keyspace that is being loaded aside, or with None, on the node's own again.
+
+        The new keyspace has its own budget and gets its own dictionary.
+        """
+        self._keyspace = keyspace or self._own_keyspace
+        if keyspace is None:
+            # The keys have moved to other databases, so a round has to start over.
+            self._round, self._has_new_dictionary = None, self._content is not None
+            return
+        if self._own_keyspace.codec is not None:
+            keyspace.use_codec(self.codec)
+        self.discard_dictionary()
 
     def discard_dictionary(self) -> None:
         """Stop using the dictionary and the samples, which contain parts of the values."""
-        self._training = self._round = None
-        self._is_waiting = False
-        self._checks_left, self._checks_between = 0, 1
+        self._cancel()
         self._adopt(None)
+        self._pause = self._least_bytes = self.codec.raw_bytes = 0
+        self._publish()
+        self.on_progress()
+
+    def _cancel(self) -> None:
+        self._training = self._round = None
+        self._is_last_resort = False
+        if not self.is_training:
+            self._job, self._sample_bytes = None, 0
 
     @property
     def used_bytes(self) -> int:
-        """The memory of the dictionaries."""
-        return self.codec.usage()[0] * DICTIONARY_BYTES
+        """The memory of the dictionaries and the samples."""
+        return self.codec.usage()[0] * DICTIONARY_BYTES + self._sample_bytes
 
     def reset_counts(self) -> None:
         """Reset the statistics, for CONFIG RESETSTAT."""
@@ -138,30 +230,135 @@ class Compression:
         codec.compressions = codec.expansions = codec.thaws = 0
         codec.compressing_ns = codec.expanding_ns = 0
 
-    # --- the chore --------------------------------------------------------------------------------
+    def on_tick(self) -> None:
+        """Watch for changes in the data, and free a dictionary that is no longer needed."""
+        if self._own_keyspace.codec is None:
+            return
+        _, value_count, saved_bytes = self.codec.usage()
+        if self._training is None and not self.is_training:
+            self._job, self._sample_bytes = None, 0
+        if self._content is not None and not value_count:
+            is_empty = not any(each.key_count() for each in self._databases())
+            if is_empty or not self._limit_bytes:
+                self.discard_dictionary()
+        self._least_bytes = min(self._least_bytes, self._data_bytes)
+        # While there are two keyspaces, the codec's statistics cover both.
+        if self._is_tight and self._keyspace is self._own_keyspace and not self._has_round:
+            ratio = 1 + saved_bytes / max(1, self._data_bytes)
+            self._best_ratio = max(self._best_ratio, ratio)
+            self._has_worsened = ratio < _WORSE * self._best_ratio
+        self._publish()
+
+    # --- the memory limit -------------------------------------------------------------------------
+
+    @property
+    def is_behind(self) -> bool:
+        """Whether memory is close to the limit, and compression is about to free a useful amount.
+
+        This always becomes False after a while, provided that the chore or `catch_up` runs.
+        """
+        if not self._limit_bytes:
+            return False
+        self._publish()
+        return self._is_close and self._is_promising
+
+    @property
+    def is_training(self) -> bool:
+        """Whether the thread is at work. `catch_up` may have nothing to do until it finishes."""
+        return self._job is not None and not self._job.is_done
+
+    def catch_up(self, is_time_up: Callable[[], bool]) -> None:
+        """Do some of the chore's work now. Don't call this while a command is running."""
+        if self._step(is_time_up):
+            self._chore.wake()
+
+    def catch_up_fully(self) -> None:
+        """Block until `is_behind` is False, for callers that can't wait for the thread."""
+        while self.is_behind:
+            if self._job is not None and self.is_training:
+                self._job.run()
+            self.catch_up(lambda: not self.is_behind)
+
+    def try_harder(self) -> bool:
+        """Fall behind if there is any hope of freeing memory, and return `is_behind`.
+
+        Call this before rejecting a write.
+        """
+        if not self._is_tight:
+            return False
+        has_raw = self.codec.raw_bytes > self._limit_bytes // _LAST_RESORT_PART
+        if self._content is not None and has_raw:
+            self._round = self._round or self._run_round()
+        self._is_last_resort = self._has_round or self._has_training
+        if self._is_last_resort:
+            self._chore.wake()
+        return self.is_behind
+
+    @property
+    def _data_bytes(self) -> int:
+        return self._keyspace.budget.used_bytes
 
     @property
     def _is_tight(self) -> bool:
-        return (
-            bool(self._limit_bytes) and self._keyspace.budget.used_bytes >= self.codec.begin_bytes
-        )
+        return bool(self._limit_bytes) and self._data_bytes >= self.codec.begin_bytes
+
+    @property
+    def _close_bytes(self) -> int:
+        return self._maxmemory_bytes - self._overhead_bytes - self._maxmemory_bytes // _CLOSE_PART
+
+    @property
+    def _is_close(self) -> bool:
+        return self._is_tight and self._data_bytes >= self._close_bytes
+
+    @property
+    def _has_grown(self) -> bool:
+        return self._data_bytes - self._least_bytes >= self._limit_bytes // _GROWTH_PART
+
+    @property
+    def _is_promising(self) -> bool:
+        """Whether the pending work is worth waiting for. Retraining in a full cache isn't."""
+        if self._has_round and (self._is_round_useful or self._is_last_resort):
+            return True
+        return (self._has_grown or self._is_last_resort) and self._has_training
+
+    def _publish(self) -> None:
+        """Set the thresholds that the core checks."""
+        codec, limit_bytes = self.codec, self._limit_bytes
+        codec.begin_bytes = limit_bytes // 2 if limit_bytes else _NEVER_BYTES
+        if not self._maxmemory_bytes:
+            codec.thaw_below_bytes = _NEVER_BYTES
+        elif self._own_keyspace.budget.order == NO_EVICTION or not limit_bytes:
+            # Leave the remaining memory to writes.
+            codec.thaw_below_bytes = self._close_bytes
+        else:
+            codec.thaw_below_bytes = self._maxmemory_bytes - self._overhead_bytes
+        if not limit_bytes:
+            codec.raw_max_bytes = _NEVER_BYTES
+        elif self._is_promising or not self._is_close:
+            # The data may reach the limit before the next tick, so the loop has to ask first.
+            codec.raw_max_bytes = -1
+        elif self._content is not None and self._is_round_useful:
+            codec.raw_max_bytes = self._raw_max_bytes
+        else:
+            codec.raw_max_bytes = _NEVER_BYTES
+
+    # --- the chore --------------------------------------------------------------------------------
 
     def _databases(self) -> list[Database]:
         return [*self._keyspace.existing(), *self._keyspace.staged]
 
+    @property
+    def _can_train(self) -> bool:
+        return self._has_training and not self.is_training
+
     def _backlog(self) -> int:
-        if self._training is not None and not self._is_waiting:
-            return 1
-        if not self._is_tight:
-            return 0
-        return int(self._round is not None or self._is_round_due() or self._is_training_due())
+        return int(self._can_train or (self._is_tight and self._has_round))
 
     def _step(self, is_time_up: Callable[[], bool]) -> bool:
         while self._backlog():
-            if self._training is None and self._is_training_due():
-                self._training = self._train()
-            if self._training is not None and not self._is_waiting:
-                if next(self._training, None) is None:
+            if self._can_train:
+                self._training = self._training or self._train()
+                if next(self._training, True):
                     self._training = None
             else:
                 self._round = self._round or self._run_round()
@@ -169,58 +366,89 @@ class Compression:
                     self._round = None
             if is_time_up():
                 break
+        if not (self._has_round or self._has_training):
+            self._is_last_resort = False
+        self.on_tick()
+        self.on_progress()
         return bool(self._backlog())
 
     # --- rounds -----------------------------------------------------------------------------------
 
-    def _is_round_due(self) -> bool:
-        is_much_raw = self.codec.raw_bytes > self._limit_bytes // _RAW_PART
-        return self._content is not None and (self._has_new_dictionary or is_much_raw)
+    @property
+    def _raw_max_bytes(self) -> int:
+        most_bytes = self._limit_bytes // _RAW_PART
+        if not self._is_close:
+            return most_bytes
+        written_bytes = self.codec.offered_bytes - self._offered_at_round
+        return min(most_bytes, self._limit_bytes // _THAWED_PART + written_bytes)
+
+    @property
+    def _has_round(self) -> bool:
+        """Whether a round is running or due."""
+        return self._content is not None and (
+            self._round is not None
+            or self._has_new_dictionary
+            or self.codec.raw_bytes > self._raw_max_bytes
+        )
 
     def _run_round(self) -> Iterator[None]:
-        retries, self._has_new_dictionary = self._has_new_dictionary, False
-        self.codec.raw_bytes = 0
+        self.codec.raw_bytes, self._offered_at_round = 0, self.codec.offered_bytes
         self.round_count += 1
+        freed_bytes = 0
         for database in self._databases():
             position = 0
-            while position := database.compress_some(position, _WORK_BYTES, retries):
+            while True:
+                before_bytes = self._data_bytes
+                position = database.compress_some(position, _WORK_BYTES, self._has_new_dictionary)
+                freed_bytes += before_bytes - self._data_bytes
                 yield
+                if not position:
+                    break
+        self._has_new_dictionary = False
+        self._is_round_useful = freed_bytes >= self._limit_bytes // _USEFUL_PART
 
     # --- training ---------------------------------------------------------------------------------
 
-    def _is_training_due(self) -> bool:
+    @property
+    def _has_training(self) -> bool:
+        """Whether a training is running or due."""
         if self._training is not None:
+            return True
+        # Each dictionary is applied before the next is trained, so that old ones don't pile up.
+        if self._has_new_dictionary or not self._is_tight:
             return False
-        offered_bytes = self.codec.offered_bytes - self._checked[0]
-        stored_bytes = self.codec.stored_bytes - self._checked[1]
-        if stored_bytes > self._limit_bytes // _CHECK_PART:
-            self._checked = (self.codec.offered_bytes, self.codec.stored_bytes)
-            has_worsened = _BETTER * stored_bytes / offered_bytes > self._expected_ratio
-            self._checks_left = 0 if has_worsened else self._checks_left - 1
-        return self._checks_left <= 0
+        written_bytes = self.codec.offered_bytes - self._offered_at_training
+        return (
+            written_bytes >= self._pause * self._limit_bytes
+            or self._has_worsened
+            or (self._has_grown and self._is_close)
+        )
 
-    def _train(self) -> Iterator[bool]:
+    def _train(self) -> Iterator[None]:
         samples, memory_bytes = yield from self._sample()
         tests = samples[::_TESTED_PART]
         del samples[::_TESTED_PART]
-        content = yield from self._in_thread(partial(train, samples))
-        samples.clear()
+        job = self._job = _Job(samples)
+        del samples
+        self._start(job)
+        yield  # The training isn't resumed until the job is done.
         self.training_count += 1
-        current = None if self._content is None else Dictionary(self._content)
-        new = None if content is None else Dictionary(content)
-        current_bytes = new_bytes = 0
-        for value in tests:
-            current_bytes += compressed_size(current, value)
-            new_bytes += compressed_size(new, value)
-            yield True
-        raw_bytes = sum(map(len, tests))
-        self._choose(Trial(raw_bytes, current_bytes, new_bytes, memory_bytes), content)
+        sizes = []
+        for content in (self._content, job.content):
+            dictionary = None if content is None else Dictionary(content)
+            sizes.append(0)
+            for value in tests:
+                sizes[-1] += compressed_size(dictionary, value)
+                yield
+        self._choose(Trial(sum(map(len, tests)), sizes[0], sizes[1], memory_bytes), job.content)
 
-    def _sample(self) -> Generator[bool, None, tuple[list[bytes], float]]:
+    def _sample(self) -> Generator[None, None, tuple[list[bytes], float]]:
         """Return random values, and the memory that the tested share of them stands for."""
         samples: list[bytes] = []
-        size_bytes = attempts = 0
-        while size_bytes < _SAMPLE_BYTES and len(samples) < _SAMPLES_MAX:
+        self._sample_bytes = attempts = 0
+        wanted_bytes = max(_SAMPLE_MIN_BYTES, self._limit_bytes // _SAMPLE_PART)
+        wanted_bytes = min(wanted_bytes, _SAMPLE_MAX_BYTES)
+        while self._sample_bytes < wanted_bytes and len(samples) < _SAMPLES_MAX:
             databases = self._databases()
             key_count = sum(each.key_count() for each in databases)
             if not key_count or attempts >= _ATTEMPTS_MAX:
@@ -232,46 +460,48 @@ class Compression:
                 if position < 0:
                     found = database.sample_values(_SAMPLED_AT_ONCE)
                     samples += found
-                    size_bytes += sum(map(len, found))
+                    self._sample_bytes += sum(map(len, found))
                     break
             attempts += _SAMPLED_AT_ONCE
-            yield True
+            yield
         key_count = max(1, sum(each.key_count() for each in self._databases()))
-        per_key_bytes = self._keyspace.budget.used_bytes / key_count
-        return samples, max(1.0, per_key_bytes * attempts / _TESTED_PART)
+        return samples, max(1.0, self._data_bytes / key_count * attempts / _TESTED_PART)
 
-    def _in_thread(self, job: Callable[[], bytes | None]) -> Generator[bool, None, bytes | None]:
-        training, results = self._training, list[bytes | None]()
+    def _start(self, job: _Job) -> None:
+        try:
+            self.run_job(job.run, self._on_job_done)
+        except (RuntimeError, OSError) as failure:
+            self._warn(
+                f"Cannot start a thread for value compression: {failure}. Clients have to wait "
+                "while the dictionary is trained."
+            )
+            with suppress(MemoryError):  # The job then has no result.
+                job.run()
 
-        def done(result: bytes | None, failure: BaseException | None) -> None:
-            if failure is not None and not isinstance(failure, MemoryError):
-                raise failure
-            if self._training is training:
-                results.append(result)
-                self._is_waiting = False
-                self._chore.wake()
-
-        self._is_waiting = True
-        self.run_job(job, done)
-        yield False
-        return results[0]
+    def _on_job_done(self, result: None, failure: BaseException | None) -> None:
+        if failure is not None:
+            self._warn(f"Cannot train a dictionary for value compression: {failure!r}")
+        self._chore.wake()
 
     def _choose(self, trial: Trial, content: bytes | None) -> None:
         """Adopt the new dictionary, keep the current one, or use none."""
-        size_bytes = trial.current_bytes
-        is_better = self._content is None or trial.new_bytes <= _BETTER * size_bytes
+        is_first = self._content is None
+        is_better = is_first or (
+            trial.new_bytes <= _BETTER * trial.current_bytes
+            and self.codec.usage()[0] < _DICTIONARIES_MAX
+        )
         if is_better and trial.pays(trial.new_bytes, self._limit_bytes) and self._adopt(content):
-            size_bytes, self._checks_between = trial.new_bytes, 1
-        elif not trial.pays(size_bytes, self._limit_bytes):
-            size_bytes = trial.raw_bytes
+            self._pause, self._is_round_useful = 0, is_first or self._has_grown
+        elif not trial.pays(trial.current_bytes, self._limit_bytes):
             self._adopt(None)
-        self._checks_left = self._checks_between = min(2 * self._checks_between, _CHECKS_MAX)
-        self._checked = (self.codec.offered_bytes, self.codec.stored_bytes)
-        self._expected_ratio = size_bytes / trial.raw_bytes if trial.raw_bytes else 1.0
+        self._pause = min(max(_PAUSE_MIN, 2 * self._pause), _PAUSE_MAX)
+        self._offered_at_training = self.codec.offered_bytes
+        self._least_bytes, self._best_ratio, self._has_worsened = self._data_bytes, 1.0, False
 
     def _adopt(self, content: bytes | None) -> bool:
         if not self.codec.adopt(content):
             return False
         self._content, self._round = content, None
         self._has_new_dictionary = content is not None
+        self._best_ratio, self._has_worsened = 1.0, False
         return True

@@ -10,6 +10,9 @@ reserve free, so that few commands have to wait.
 
 While eviction is slow, writers take turns (see `writer_queue.py`) and reads skip eviction. If the
 data still grows, writers are blocked until the chore catches up.
+
+While value compression is behind, it takes the place of eviction: nothing is evicted or rejected,
+and writers wait for it in the same way.
 """
 
 from collections.abc import Callable
@@ -57,6 +60,8 @@ class Eviction:
             "eviction", self._step, self._backlog, high_backlog=4 * MARGIN_MAX_BYTES
         )
         self._writers = WriterQueue(clients, kernel.chores, lambda: self._are_writers_ahead)
+        self._compression = kernel.compression
+        self._compression.on_progress = self._on_compression_progress
 
     def set_limit(self, limit_bytes: int) -> None:
         """Apply a new value of `maxmemory`; 0 means no limit."""
@@ -82,9 +87,26 @@ class Eviction:
             tracking_bytes=self._clients.tracking_bytes,
             ghost_bytes=self._fit_adaptive(),
             wasted_bytes=defrag.apply_limit(limit.maxmemory_bytes, counts_pages=limit.is_large),
+            compression_bytes=self._compression.used_bytes,
         )
-        limit.set_overhead(overhead)
+        self._set_overhead(overhead)
         self._next_check_ms = next_check_ms(self._kernel, self._clients)
+
+    def _set_overhead(self, overhead: Overhead) -> None:
+        self._limit.set_overhead(overhead)
+        self._compression.set_overhead(overhead.total_bytes + self._limit.unaccounted_bytes)
+
+    def _on_compression_progress(self) -> None:
+        limit, size_bytes = self._limit, self._compression.used_bytes
+        if size_bytes != limit.overhead.compression_bytes:
+            self._set_overhead(evolve(limit.overhead, compression_bytes=size_bytes))
+        if limit.overdraft_bytes:
+            if self._compression.is_behind:
+                limit.overdraw()
+            else:
+                # The eviction chore takes over the excess, or ends the overdraft.
+                self._chore.wake()
+        self._writers.wake()
 
     def _fit_adaptive(self) -> int:
         """Tune the adaptive policy to the cache size; return its ghost entries' memory usage."""
@@ -122,12 +144,15 @@ class Eviction:
             self._needs_room
             # Chores don't run during a busy script, and the client must get the BUSY error.
             and self._gate.check_busy is None
-            and (_takes_memory(session, command) or _is_writing_script(command))
+            and _may_grow(session, command)
             and self._writers.postpone(session, args)
         )
 
     def _before_command(self, session: Session, command: Command, args: list[bytes]) -> None:
         if self._writers.is_slow and self._gate.await_room and _is_quick_read(session, command):
+            return
+        is_behind = self._limit.is_exceeded and self._compression.is_behind
+        if is_behind and not _may_grow(session, command):
             return
         if self.make_room():
             return
@@ -155,7 +180,9 @@ class Eviction:
     @property
     def is_exceeded(self) -> bool:
         """Whether scripts must be rejected because eviction can't make room."""
-        return (self._needs_room and not self._are_writers_ahead) or self._is_short()
+        if self._needs_room and not (self._are_writers_ahead or self._compression.is_behind):
+            return True
+        return self._is_short()
 
     @property
     def _are_writers_ahead(self) -> bool:
@@ -186,18 +213,18 @@ class Eviction:
         """
         if not self._needs_room:
             return not self._is_short()
-        timer, budget = self._kernel.timer, self._kernel.keyspace.budget
+        timer = self._kernel.timer
         started_ns = timer()
         self._kernel.defrag.catch_up()
         ends_ns = timer() + _time_limit_ns(self._kernel.config.maxmemory_eviction_tenacity)
-        has_victim = self._evict(budget.limit_bytes, lambda: timer() > ends_ns)
+        can_free = self._free(lambda: timer() > ends_ns)
         self._writers.note(timer() - started_ns)
-        if not has_victim:
+        if not can_free:
             self._limit.end_overdraft()
             # The evictions may have shrunk the tracking table since it was last measured.
             overhead, tracking_bytes = self._limit.overhead, self._clients.tracking_bytes
             if tracking_bytes < overhead.tracking_bytes:
-                self._limit.set_overhead(evolve(overhead, tracking_bytes=tracking_bytes))
+                self._set_overhead(evolve(overhead, tracking_bytes=tracking_bytes))
             return not (self._limit.is_exceeded or self._is_short())
         if self._limit.is_exceeded:
             self._limit.overdraw()
@@ -209,17 +236,28 @@ class Eviction:
         budget = self._kernel.keyspace.budget
         if not budget.is_limited or budget.order == NO_EVICTION or self._is_suspended:
             return 0
-        return max(0, budget.used_bytes - self._limit.target_bytes)
+        excess_bytes = budget.used_bytes - self._limit.target_bytes
+        return 0 if excess_bytes <= 0 or self._compression.is_behind else excess_bytes
 
     def _step(self, is_time_up: Callable[[], bool]) -> bool:
         self._kernel.defrag.catch_up()
         has_victim = bool(self._backlog()) and self._evict(self._limit.target_bytes, is_time_up)
-        if has_victim:
+        if has_victim or (self._limit.overdraft_bytes and self._compression.is_behind):
             self._limit.overdraw()
         else:
             self._limit.end_overdraft()
         self._writers.wake()
         return has_victim and bool(self._backlog())
+
+    def _free(self, is_time_up: Callable[[], bool]) -> bool:
+        """Compress values or evict keys for a command; return False if neither is possible."""
+        compression, limit = self._compression, self._limit
+        if compression.is_behind:
+            compression.catch_up(lambda: not limit.is_exceeded or is_time_up())
+            if compression.is_behind or not limit.is_exceeded:
+                return True
+        target_bytes = self._kernel.keyspace.budget.limit_bytes
+        return self._evict(target_bytes, is_time_up) or compression.try_harder()
 
     def _evict(self, target_bytes: int, is_time_up: Callable[[], bool]) -> bool:
         """Evict keys until the target is met or time is up; return False if none are left."""
@@ -261,6 +299,7 @@ class Eviction:
 
     def on_tick(self) -> None:
         """Measure memory that can grow without writes. The chore evicts any excess."""
+        self._compression.on_tick()
         if not self._limit.maxmemory_bytes:
             self._fit_adaptive()
             return
@@ -278,8 +317,9 @@ def _takes_memory(session: Session, command: Command) -> bool:
     return True
 
 
-def _is_writing_script(command: Command) -> bool:
-    return Trait.RUNS_COMMANDS in command.traits and Flag.MAY_REPLICATE in command.flags
+def _may_grow(session: Session, command: Command) -> bool:
+    is_script = Trait.RUNS_COMMANDS in command.traits and Flag.MAY_REPLICATE in command.flags
+    return is_script or _takes_memory(session, command)
 
 
 def _is_quick_read(session: Session, command: Command) -> bool:

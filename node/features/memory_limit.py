@@ -1,6 +1,7 @@
 """The limit for data: what remains of `maxmemory` after all other uses of memory.
 
-    limit for data = maxmemory - clients - tracking - ghosts - wasted - unaccounted + overdraft
+    limit for data = maxmemory - clients - tracking - ghosts - wasted - compression
+                     - unaccounted + overdraft
 
 `MemoryLimit` owns these terms, and is the only code that sets the limit that the core checks before
 each command. The README of this package shows how its states follow each other.
@@ -28,7 +29,7 @@ class LimitState(Enum):
     BELOW = "below"
     #: The next command has to evict keys. If the policy allows none, writes are rejected.
     FULL = "full"
-    #: The chore is evicting an excess. Commands only free as much memory as they add.
+    #: A chore is evicting or compressing an excess. Commands only free as much memory as they add.
     OVERDRAWN = "overdrawn"
     #: The data has outgrown the overdraft, so writers wait for the chore.
     WRITERS_WAIT = "writers_wait"
@@ -48,11 +49,19 @@ class Overhead:
     ghost_bytes: int = 0
     #: Space in the allocator's pages that keys can't use. Always 0 unless the limit is large.
     wasted_bytes: int = 0
+    #: The dictionaries and samples of value compression.
+    compression_bytes: int = 0
 
     @property
     def total_bytes(self) -> int:
         """The sum of all categories."""
-        return self.clients_bytes + self.tracking_bytes + self.ghost_bytes + self.wasted_bytes
+        return (
+            self.clients_bytes
+            + self.tracking_bytes
+            + self.ghost_bytes
+            + self.wasted_bytes
+            + self.compression_bytes
+        )
 
 
 class MemoryLimit:
@@ -70,8 +79,8 @@ class MemoryLimit:
         #: Resident memory that nothing accounts for; see `resident_memory.py`. It is at most half
         #: of `maxmemory`, and is reset to 0 rather than cause a write to be rejected.
         self.unaccounted_bytes = 0
-        #: The excess that commands leave to the eviction chore. It is 0 if nothing can be evicted,
-        #: and is never raised beyond the ceiling.
+        #: The excess that commands leave to the chores. It is 0 if nothing can be evicted or
+        #: compressed, and is never raised beyond the ceiling.
         self.overdraft_bytes = 0
         #: Upper bound on the data during an overdraft: the lowest usage so far, plus the margin.
         self._ceiling_bytes = 0

@@ -155,6 +155,7 @@ class Traffic:
         self._kernel.chores.reset_counts()
         self._kernel.defrag.reset_counts()
         self._kernel.compression.reset_counts()
+        self._kernel.compression.reset_counts()
         self._client_eviction.evicted_count = self._scripts.evicted_count = 0
         self._replication.figures.reset()
         self._persistence.reset_counts()

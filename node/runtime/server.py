@@ -14,6 +14,7 @@ from ..cluster.cluster import Cluster
 from ..cluster.options import bus_port
 from ..config import Config
 from ..core import IS_COMPILED
+from ..dispatch.kernel import Kernel
 from ..durable.ports import ShardRuntime
 from ..durable.storage import StillMemberError
 from ..errors import CommandError
@@ -61,6 +62,7 @@ from .system.nodes_file import NodesFile, NodesFileError
 from .system.position_file import PositionFile
 from .system.process_info import SystemProcess
 from .system.reloading import Reloader
+from .system.threads import Threads
 
 if TYPE_CHECKING:
     from .forwarding.forwarding import Forwarder
@@ -119,6 +121,8 @@ class Server:
             Reloader(each, self.machine, self.plane.flush_awake) for each in credentials
         ]
         YoungGarbage(self.machine.chores, self.machine.keyspace.effects)
+        self._training_thread = Threads(self.plane, "compression", 1)
+        self.machine.parts[Kernel].compression.run_job = self._training_thread.begin
         own_process.connect(self.plane.serve_while_busy, self.request_stop)
         self.persistence = ServerPersistence(self.machine, self.plane, log, disk)
         self.bus: Bus | None = None
@@ -373,6 +377,7 @@ class Server:
         self.tls.close()
         for listener in self._bus_listeners:
             listener.close()
+        self._training_thread.close(waits=False)
         self.plane.close_all()
         if self.machine.cluster is not None:
             self.machine.cluster.shard.close()
