@@ -5,7 +5,8 @@ stored raw again because it is used often.
 """
 
 from collections.abc import Callable
-from typing import Final
+from typing import Any, Final
+from weakref import WeakSet
 
 from .dictionaries import VALUE_MIN_BYTES, Dictionary, is_worthwhile
 
@@ -22,27 +23,37 @@ _RETRY_ODDS: Final = 16
 class Coder:
     """A dictionary and the statistics of the values that use it."""
 
-    def __init__(self, content: bytes) -> None:
-        self.dictionary = Dictionary(content)
+    def __init__(self, codec: "Codec", content: bytes) -> None:
+        self.codec, self.dictionary = codec, Dictionary(content)
         self.value_count = self.saved_bytes = 0
 
 
 class Compressed:
     """A compressed value. A block as long as the value is the value itself."""
 
-    __slots__ = ("block", "coder", "size")
+    __slots__ = ("block", "coder", "kind", "size")
 
-    def __init__(self, coder: Coder, block: bytes, size: int) -> None:
+    def __init__(self, coder: Coder, block: bytes, size: int, kind: type[Any]) -> None:
         self.coder, self.block, self.size = coder, block, size
+        #: The class of the value.
+        self.kind = kind
         coder.value_count += 1
         coder.saved_bytes += size - len(self)
 
     def __len__(self) -> int:
         return HEADER_BYTES + len(self.block)
 
+    def expand(self) -> bytes:
+        """Return the bytes that were compressed."""
+        return self.block if len(self.block) == self.size else self.coder.codec.expand(self)
+
     def __del__(self) -> None:
         self.coder.value_count -= 1
         self.coder.saved_bytes -= self.size - len(self)
+
+
+#: The stored forms whose length is their size, and that are quick to free.
+INLINE: Final = frozenset({bytes, Compressed})
 
 
 class Codec:
@@ -51,8 +62,8 @@ class Codec:
     def __init__(self, timer: Callable[[], int]) -> None:
         self._timer = timer
         self.current: Coder | None = None
-        #: Earlier dictionaries. Each is freed with its last value.
-        self._retired: list[Coder] = []
+        #: All dictionaries. An earlier one is freed with its last value.
+        self._coders: WeakSet[Coder] = WeakSet()
         #: Values are only compressed while the store's budget has at least this many bytes in use.
         self.begin_bytes = 0
         #: Values are only thawed while it has fewer than this many.
@@ -71,17 +82,15 @@ class Codec:
 
     def adopt(self, content: bytes | None) -> bool:
         """Use another dictionary, or none, for new values. Return False if there are too many."""
+        self.current = None if content is None else Coder(self, content)
         if self.current is not None:
-            self._retired.append(self.current)
-        self.current = None if content is None else Coder(content)
+            self._coders.add(self.current)
         self._wasted_bytes = 0
-        self.usage()
         return True
 
     def usage(self) -> tuple[int, int, int]:
         """Return the number of dictionaries, of compressed values, and of bytes that they save."""
-        self._retired = [each for each in self._retired if each.value_count]
-        coders = self._retired if self.current is None else [*self._retired, self.current]
+        coders = list(self._coders)
         value_count = sum(each.value_count for each in coders)
         return len(coders), value_count, sum(each.saved_bytes for each in coders)
 
@@ -89,7 +98,7 @@ class Codec:
         """Return whether a value is long enough to be compressed."""
         return size >= VALUE_MIN_BYTES or self.is_forced
 
-    def compress(self, value: bytes) -> Compressed | None:
+    def compress(self, value: bytes, kind: type[Any]) -> Compressed | None:
         """Compress a value with the current dictionary. Return None if that isn't worthwhile."""
         assert self.current is not None
         size = len(value)
@@ -102,17 +111,16 @@ class Codec:
         self.compressions += 1
         self.compressing_ns += self._timer() - started_ns
         if block is not None and is_worthwhile(size, len(block)):
-            self._wasted_bytes = max(0, self._wasted_bytes - _RETRY_ODDS * (size - len(block)))
-            return Compressed(self.current, block, size)
+            form = Compressed(self.current, block, size, kind)
+            self._wasted_bytes = max(0, self._wasted_bytes - _RETRY_ODDS * (size - len(form)))
+            return form
         if self.is_forced:
-            return Compressed(self.current, value, size)
+            return Compressed(self.current, value, size, kind)
         self._wasted_bytes = min(self._wasted_bytes + size, 2 * _WASTED_MAX_BYTES)
         return None
 
     def expand(self, value: Compressed) -> bytes:
-        """Return the original of a compressed value."""
-        if len(value.block) == value.size:
-            return value.block
+        """Decompress the block of a value."""
         started_ns = self._timer()
         original = value.coder.dictionary.expand(value.block, value.size)
         self.expansions += 1

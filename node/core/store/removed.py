@@ -2,6 +2,8 @@
 
 from typing import Any
 
+from .codec import INLINE
+
 
 class Removed:
     """Keys and values that were removed together, to be freed in small steps."""
@@ -22,7 +24,7 @@ class Removed:
                 _, value = last.popitem()
                 count -= 1
                 self._count -= 1
-                if type(value) is not bytes:
+                if type(value) not in INLINE:
                     values.append(value)
             if not last:
                 self._dicts.pop()

@@ -75,8 +75,12 @@ class Saving(AccessStats):
                 self.saver.on_item(self._item(key_slot(key), key), may_change)
             self.mark_saved(key)
 
+    def _value_of(self, form: Any) -> Any:
+        """Return a stored value as commands see it. If it is compressed, the result is a copy."""
+        raise NotImplementedError
+
     def _item(self, slot: int, key: bytes) -> Item:
-        return key, self._values[slot][key], self._ends[slot].get(key)
+        return key, self._value_of(self._values[slot][key]), self._ends[slot].get(key)
 
     # The following methods iterate over a slot. Each takes a position (initially 0) and returns the
     # next position (0 when finished). The store may change between calls.
@@ -96,7 +100,8 @@ class Saving(AccessStats):
 
     def unsaved_values(self, slot: int, start: int) -> tuple[list[Any], int]:
         """Return the values of a batch of unsaved keys. Strings may be omitted."""
-        return [self._values[slot][key] for key in self._unsaved.get(slot, ())], 0
+        values = self._values[slot]
+        return [self._value_of(values[key]) for key in self._unsaved.get(slot, ())], 0
 
     def skip_keys(self, slot: int, start: int) -> int:
         """Mark a batch of keys as saved."""

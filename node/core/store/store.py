@@ -9,9 +9,9 @@ from typing import Any, Final, TypeVar
 from ....slots.hashing import SLOT_COUNT, key_slot
 from ...errors import WRONG_TYPE
 from ..state import KEY_BYTES, LIFETIME_BYTES, ClockBase, EffectsBase, MemoryBudget
-from .codec import Codec
+from .codec import INLINE, Compressed
+from .compression import Compressing
 from .removed import Removed
-from .saving import Saving
 
 #: A stored value: bytes, bytearray, or one of the collection classes of `values/`.
 Value = Any
@@ -27,7 +27,7 @@ _SCAN_MASK: Final = (1 << 19) - 1
 _MEASURED_KEYS: Final = 32
 
 
-class Store(Saving):
+class Store(Compressing):
     """The keys of one database, with one dict of values and one of expiration times per slot.
 
     This way, counting, listing, scanning, moving or emptying a slot doesn't touch any other keys.
@@ -46,10 +46,6 @@ class Store(Saving):
         self.measures = False
         #: A replica never deletes expired keys itself, but waits for the primary's DEL.
         self.is_replica = False
-        #: The thresholds at which collections switch encodings.
-        self.limits: Any = None
-        #: None until value compression is enabled.
-        self.codec: Codec | None = None
         #: The last measured size of each collection.
         self._sizes: dict[bytes, int] = {}
 
@@ -57,9 +53,6 @@ class Store(Saving):
 
     def _on_expired(self, key: bytes) -> None:
         """Handle an access to an expired key, which counts as missing even if it isn't removed."""
-
-    def _on_opened(self, key: bytes) -> None:
-        """Handle a collection that was unpacked for modification and can be repacked later."""
 
     def _on_event(self, key: bytes, kind: str, event: bytes) -> None:
         """Record an event. Only called if `effects` has requested it."""
@@ -85,6 +78,11 @@ class Store(Saving):
 
     def stored(self, key: bytes) -> Value | None:
         """Return the value stored under `key`, even if it is packed or has expired."""
+        value = self._values[key_slot(key)].get(key)
+        return self._value_of(value) if type(value) is Compressed else value
+
+    def _form_of(self, key: bytes) -> Value | None:
+        """Like `stored`, but don't expand a compressed value."""
         return self._values[key_slot(key)].get(key)
 
     def holds(self, key: bytes) -> bool:
@@ -102,7 +100,7 @@ class Store(Saving):
         if end_ms is not None and end_ms < self.clock.now_ms and not self.clock.is_replaying:
             self._on_expired(key)
             return None
-        return value
+        return self._value_of(value) if type(value) is Compressed else value
 
     def for_write(self, key: bytes) -> Value | None:
         """Return the value of `key` for modification, without counting a hit or a miss."""
@@ -111,6 +109,8 @@ class Store(Saving):
             return None
         self.preserve_key(key)
         self._touch(key)
+        if type(value) is not bytes:
+            self._open(key, value)
         return value
 
     def get(self, key: bytes) -> Value | None:
@@ -119,6 +119,8 @@ class Store(Saving):
         self.count_look(key, value is not None)
         if value is not None:
             self._touch(key)
+            if self.codec is not None:
+                self._thaw_if_hot(self.codec, key, value)
             return value
         if self.adaptive is not None and not self.is_no_touch:
             self.adaptive.on_miss(self._identity_of(key))
@@ -188,24 +190,24 @@ class Store(Saving):
     def _store(self, slot: int, key: bytes, value: Value) -> bool:
         """Store a value and return whether the key is new."""
         self.preserve_key(key, may_change=False)
+        if self.codec is not None:
+            value = self._form_of_written(self.codec, key, value, self._values[slot].get(key))
+        return self._place(slot, key, value)
+
+    def _place(self, slot: int, key: bytes, form: Value) -> bool:
         values = self._values[slot]
         old = values.get(key)
         if old is None:
             self._count(KEY_BYTES)
         else:
             self._count(-self._entry_bytes(key, old))
-        values[key] = value
-        if type(value) is not bytes and self.measures:
-            self._sizes[key] = self._measured(value)
+        values[key] = form
+        if self.measures and type(form) not in INLINE:
+            self._sizes[key] = self._measured(form)
         elif self._sizes:
             self._sizes.pop(key, None)
-        self._count(self._entry_bytes(key, value))
+        self._count(self._entry_bytes(key, form))
         return old is None
-
-    def pack(self, key: bytes) -> None:
-        """Store a small value inline in its key's entry. This is a no-op in the
-        pure-Python core.
-        """
 
     def delete(self, key: bytes) -> bool:
         """Delete a key and return whether it existed."""
@@ -225,14 +227,15 @@ class Store(Saving):
             self._count(-LIFETIME_BYTES)
         self._stamps.pop(key, None)
         self._sizes.pop(key, None)
+        self._tried.discard(key)
         return True
 
     def remove_many(self, keys: list[bytes], is_evicted: bool = False) -> list[Value]:
         """Remove several keys and return the values that may be slow to free."""
-        values = [self.stored(key) for key in keys]
+        values = [self._form_of(key) for key in keys]
         for key in keys:
             self.remove(key, is_evicted)
-        return [value for value in values if value is not None and type(value) is not bytes]
+        return [value for value in values if value is not None and type(value) not in INLINE]
 
     def evict(self, target_bytes: int, most: int) -> tuple[list[bytes], list[Value]]:
         """Evict up to `most` keys, stopping once memory usage is within `target_bytes`.
@@ -319,7 +322,7 @@ class Store(Saving):
         omits them.
         """
         first = islice(chain.from_iterable(map(dict.values, self._values)), most)
-        return [value for value in first if type(value) is not bytes]
+        return [value for value in first if type(value) not in INLINE]
 
     def keys_in_slot(self, slot: int) -> int:
         """Return the number of keys in a slot."""
@@ -330,9 +333,9 @@ class Store(Saving):
         keys = self.keys_of_slot(slot, _MEASURED_KEYS)
         size = 0
         for key in keys:
-            value = self.stored(key)
+            value = self._form_of(key)
             size += self.entry_bytes(key)
-            if type(value) is not bytes:
+            if type(value) not in INLINE:
                 size += self._sizes.get(key) or self._measured(value)
         return size * self.keys_in_slot(slot) // len(keys) if keys else 0
 
@@ -346,7 +349,7 @@ class Store(Saving):
         """
         ends = self._ends[slot]
         for key, value in self._values[slot].items():
-            yield key, value, ends.get(key)
+            yield key, self._value_of(value), ends.get(key)
 
     def filled_slots(
         self, first: int = 0, end: int = SLOT_COUNT, most: int = SLOT_COUNT
@@ -393,6 +396,7 @@ class Store(Saving):
                 self._count(-self._entry_bytes(key, value) - KEY_BYTES)
                 self._stamps.pop(key, None)
                 self._sizes.pop(key, None)
+                self._tried.discard(key)
             self._count(-LIFETIME_BYTES * len(ends))
             self.lifetime_count -= len(ends)
             taken.append(values)
@@ -406,9 +410,9 @@ class Store(Saving):
 
     def adopt_slot(self, slot: int, other: "Store") -> None:
         """Move all keys of a slot from another store to this one, where the slot is empty."""
-        for key, value, end_ms in other.items_of_slot(slot):
-            self._store(slot, key, value)
-            if end_ms is not None:
+        for key, form in other._values[slot].items():
+            self._store(slot, key, form)
+            if (end_ms := other._ends[slot].get(key)) is not None:
                 self.set_expiry(key, end_ms)
             self._stamps[key] = self._loaded_stamp(other._stamps[key])
         if slot in other._unsaved:
@@ -422,6 +426,7 @@ class Store(Saving):
             "_ends",
             "_stamps",
             "_sizes",
+            "_tried",
             "_unsaved",
             "access_metric",
             "adaptive",
@@ -441,7 +446,7 @@ class Store(Saving):
         self.budget.used_bytes += more_bytes
 
     def _entry_bytes(self, key: bytes, value: Value) -> int:
-        length = len(value) if type(value) is bytes else 2 * _HEADER_BYTES
+        length = len(value) if type(value) in INLINE else 2 * _HEADER_BYTES
         size = _HEADER_BYTES + len(key) + length + _HEADER_BYTES
         return -(-size // _STEP_BYTES) * _STEP_BYTES + self._sizes.get(key, 0)
 
@@ -453,28 +458,14 @@ class Store(Saving):
         """
         return False
 
-    def compress_some(self, position: int, work: int, retries: bool) -> int:
-        """Compress about `work` bytes of values that are raw or use an earlier dictionary.
-
-        Start at position 0, and continue at the returned position until that is 0. With `retries`,
-        include the values that didn't shrink before. Don't call this while a command is running.
-        """
-        raise NotImplementedError
-
-    def sample_values(self, attempts: int) -> list[bytes]:
-        """Look at random keys, and return the values that are candidates for compression."""
-        raise NotImplementedError
-
-    def saved_bytes(self, key: bytes) -> int:
-        """Return the number of bytes that compression saves for a key."""
-        raise NotImplementedError
-
     def _weight_of(self, key: bytes) -> int:
-        return self._entry_bytes(key, self.stored(key)) + KEY_BYTES
+        return self._entry_bytes(key, self._form_of(key)) + KEY_BYTES
 
     def entry_bytes(self, key: bytes) -> int:
         """Return a key's memory usage, including a string value but not a collection's contents."""
-        value = self.stored(key)
+        value = self._form_of(key)
+        if type(value) is Compressed and value.kind is not bytes:
+            value = value.kind  # Like any other collection, it only counts as a reference.
         size = 0 if value is None else self._entry_bytes(key, value) + KEY_BYTES
         has_lifetime = key in self._ends[key_slot(key)]
         return size - self._sizes.get(key, 0) + LIFETIME_BYTES * has_lifetime
@@ -489,13 +480,13 @@ class Store(Saving):
         if wanted:
             for values in self._values:
                 for key, value in values.items():
-                    if type(value) is not bytes:
+                    if type(value) not in INLINE:
                         self.remeasure(key)
 
     def remeasure(self, key: bytes) -> None:
         """Update the recorded size of a collection that may have been modified."""
-        value = self.stored(key)
-        if value is not None and type(value) is not bytes and self.measures:
+        value = self._form_of(key)
+        if value is not None and type(value) not in INLINE and self.measures:
             size = self._measured(value)
             self._count(size - self._sizes.get(key, 0))
             self._sizes[key] = size

@@ -64,6 +64,7 @@ def rows_at(call: Call, index: int) -> Rows:
     if isinstance(value, ZSetValue):
         # Redis permanently converts the sorted set from a listpack, and clients can observe that.
         value.is_compact = False
+        call._store._open(call.words[index], value)
     return Rows(value)
 
 

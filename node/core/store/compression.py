@@ -1,0 +1,205 @@
+"""Decide which values of a store are compressed, and when.
+
+* A new string is compressed as it is written, and so is one that replaces a compressed string.
+* A command that modifies a value stores it raw, since more changes usually follow. `pack` or
+  `compress_some` compresses it later.
+* A read gets an expanded copy. One read or overwrite in `THAW_ODDS` stores the value raw if there
+  is memory for it, so that frequently used keys soon cost nothing extra.
+
+Changing the form of a value is neither a change nor an access. It affects no statistics, and
+snapshots, WATCH, tracking and replicas don't notice it.
+"""
+
+from bisect import bisect_right
+from itertools import accumulate, compress, islice
+from typing import Any, Final
+
+from ....slots.hashing import SLOT_COUNT, key_slot
+from ..state import ClockBase, MemoryBudget
+from .codec import INLINE, THAW_ODDS, Codec, Compressed
+from .dictionaries import VALUE_MAX_BYTES, VALUE_MIN_BYTES
+from .packed import EDITED_MAX_BYTES, pack_value, unpack_value
+from .saving import Saving
+
+#: The cost of visiting a key, and the fixed cost of compressing it, in bytes of work.
+_VISIT_BYTES: Final = 64
+_ATTEMPT_BYTES: Final = 1024
+#: Each step through a slot reads all of its keys, so the number of steps is limited.
+_STEPS_PER_SLOT: Final = 64
+_STEP_KEYS_MIN: Final = 16
+
+
+class Compressing(Saving):
+    """The base class of `Store` that keeps some values as `Compressed` objects."""
+
+    def __init__(self, clock: ClockBase, budget: MemoryBudget, seed: int) -> None:
+        super().__init__(clock, budget, seed)
+        #: None until value compression is enabled.
+        self.codec: Codec | None = None
+        #: The thresholds at which collections switch encodings.
+        self.limits: Any = None
+        #: The keys whose values didn't shrink enough.
+        self._tried: set[bytes] = set()
+
+    def _packed(self, value: Any) -> bytes | None:
+        """Return bytes from which the class of an extension's value can recreate it, or None."""
+        return None
+
+    def _on_opened(self, key: bytes) -> None:
+        """Handle a collection that was unpacked for modification and can be repacked later."""
+
+    def _place(self, slot: int, key: bytes, form: Any) -> bool:
+        """Store a form of a value and account for its memory. Return whether the key is new."""
+        raise NotImplementedError
+
+    def scan_slot(self, slot: int, threshold: int, count: int) -> tuple[int, list[bytes]]:
+        raise NotImplementedError
+
+    # --- reading and writing ---------------------------------------------------------------------
+
+    def _value_of(self, form: Any) -> Any:
+        if type(form) is not Compressed:
+            return form
+        return unpack_value(form.kind, form.expand(), self.limits)
+
+    def _form_of_written(self, codec: Codec, key: bytes, value: Any, old: Any) -> Any:
+        """Return the form in which to store a value that replaces `old`, which may be None."""
+        if type(old) is bytes and key not in self._tried and self._is_candidate(codec, old):
+            codec.raw_bytes = max(0, codec.raw_bytes - len(old))
+        was_tried = type(old) is Compressed or key in self._tried
+        self._tried.discard(key)
+        if type(value) is bytearray:
+            codec.raw_bytes += len(value) if len(value) <= EDITED_MAX_BYTES else 0
+        if type(value) is not bytes or not self._is_candidate(codec, value):
+            return value
+        size, form = len(value), None
+        if self._is_compressing(codec) and (
+            codec.is_forced or (not self._may_thaw() if was_tried else type(old) is not bytes)
+        ):
+            form = codec.compress(value, bytes)
+            if form is None:
+                self._tried.add(key)
+        else:
+            codec.raw_bytes += size
+        codec.offered_bytes += size
+        codec.stored_bytes += size if form is None else len(form)
+        return value if form is None else form
+
+    def _is_candidate(self, codec: Codec, value: bytes) -> bool:
+        return codec.is_candidate(len(value)) and len(value) <= VALUE_MAX_BYTES
+
+    def _is_compressing(self, codec: Codec) -> bool:
+        return codec.current is not None and self.budget.used_bytes >= codec.begin_bytes
+
+    def _may_thaw(self) -> bool:
+        if self.codec is None or self.budget.used_bytes >= self.codec.thaw_below_bytes:
+            return False
+        return not self.is_no_touch and not self._draw(THAW_ODDS)
+
+    def _thaw_if_hot(self, codec: Codec, key: bytes, value: Any) -> None:
+        """Sometimes store the value that a read has returned instead of its compressed form."""
+        slot = key_slot(key)
+        form = self._values[slot][key]
+        if type(form) is Compressed and self._may_thaw():
+            self._place(slot, key, value)
+            codec.raw_bytes += form.size
+            codec.thaws += 1
+
+    def _open(self, key: bytes, value: Any) -> None:
+        """Make sure that the store holds `value` itself, because a command will modify it."""
+        if self._tried:
+            self._tried.discard(key)
+        slot = key_slot(key)
+        if self._values[slot][key] is not value:
+            self._place(slot, key, value)
+            self._on_opened(key)
+
+    # --- compressing later -----------------------------------------------------------------------
+
+    def pack(self, key: bytes) -> None:
+        """Store a small value inline in its key's entry, and compress it if appropriate.
+
+        The pure-Python core only packs values that it compresses.
+        """
+        codec, slot = self.codec, key_slot(key)
+        if codec is None or type(self._values[slot].get(key, b"")) in INLINE:
+            return
+        packed = pack_value(self._values[slot][key], self._packed)
+        if packed is None or not codec.is_candidate(len(packed)):
+            return
+        if self._is_compressing(codec):
+            self._compress(codec, slot, key, packed)
+        else:
+            codec.raw_bytes += len(packed)
+        codec.offered_bytes += len(packed)
+        codec.stored_bytes += len(packed) - self.saved_bytes(key)
+
+    def compress_some(self, position: int, work: int, retries: bool) -> int:
+        """Compress about `work` bytes of values that are raw or use an earlier dictionary.
+
+        Start at position 0, and continue at the returned position until that is 0. With `retries`,
+        include the values that didn't shrink before. Don't call this while a command is running.
+        """
+        codec = self.codec
+        if codec is None or codec.current is None:
+            return 0
+        threshold, first = divmod(position, SLOT_COUNT)
+        for slot in compress(range(first, SLOT_COUNT), islice(self._values, first, None)):
+            threshold = threshold if slot == first else 0
+            count = max(_STEP_KEYS_MIN, len(self._values[slot]) // _STEPS_PER_SLOT)
+            while True:
+                threshold, keys = self.scan_slot(slot, threshold, count)
+                work -= sum(self._visit(codec, slot, key, retries) for key in keys)
+                if not threshold:
+                    break
+                if work <= 0:
+                    return threshold * SLOT_COUNT + slot
+            if work <= 0:
+                return (slot + 1) % SLOT_COUNT
+        return 0
+
+    def _visit(self, codec: Codec, slot: int, key: bytes, retries: bool) -> int:
+        """Compress a value that is raw or uses an earlier dictionary. Return the bytes of work."""
+        form = self._values[slot][key]
+        if type(form) is Compressed:
+            packed = None if form.coder is codec.current else form.expand()
+        else:
+            packed = pack_value(form, self._packed) if retries or key not in self._tried else None
+        if packed is None or not codec.is_candidate(len(packed)):
+            return _VISIT_BYTES
+        self._compress(codec, slot, key, packed)
+        return _ATTEMPT_BYTES + len(packed)
+
+    def _compress(self, codec: Codec, slot: int, key: bytes, packed: bytes) -> None:
+        old = self._values[slot][key]
+        form = codec.compress(packed, old.kind if type(old) is Compressed else type(old))
+        if form is not None:
+            if type(old) not in INLINE:
+                # A snapshot may be reading this object, and recognizes it by its identity.
+                self.preserve_key(key, may_change=False)
+            self._place(slot, key, form)
+            self._tried.discard(key)
+        elif type(old) is not Compressed:
+            self._tried.add(key)
+        elif self.budget.used_bytes < codec.thaw_below_bytes:
+            self._place(slot, key, unpack_value(old.kind, packed, self.limits))
+            self._tried.add(key)
+
+    # --- statistics ------------------------------------------------------------------------------
+
+    def sample_values(self, attempts: int) -> list[bytes]:
+        """Look at random keys, and return the values that are candidates for compression."""
+        ends, samples = list(accumulate(map(len, self._values))), []
+        for _ in range(attempts if ends[-1] else 0):
+            position = self._draw(ends[-1])
+            slot = bisect_right(ends, position)
+            form = next(islice(self._values[slot].values(), ends[slot] - position - 1, None))
+            packed = form.expand() if type(form) is Compressed else pack_value(form, self._packed)
+            if packed is not None and len(packed) >= VALUE_MIN_BYTES:
+                samples.append(packed)
+        return samples
+
+    def saved_bytes(self, key: bytes) -> int:
+        """Return the number of bytes that compression saves for a key."""
+        form = self._values[key_slot(key)].get(key)
+        return form.size - len(form) if type(form) is Compressed else 0
