@@ -9,6 +9,7 @@ import os
 import re
 import signal
 import zlib
+from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
@@ -18,6 +19,7 @@ from clustrio.node.core import IS_COMPILED
 from clustrio.node.runtime.clients.containment import FATAL_BUGS_VARIABLE
 from clustrio.tools.local.server_process import CLUSTRIO, shortcuts
 
+from .support.compressing import CompressingEverything
 from .support.engines import FETCH, are_here
 from .support.forked import fork_server
 from .support.platforms import IS_LINUX, IS_WINDOWS
@@ -85,6 +87,11 @@ def pytest_addoption(parser: pytest.Parser) -> None:
         help="generated requests per command in test_touched_keys.py (default: %(default)s)",
     )
     group.addoption(
+        "--compress-values",
+        action="store_true",
+        help="let the nodes in the test process compress every value",
+    )
+    group.addoption(
         "--earlier-server", help="the clustrio-server that test_upgrade.py upgrades from"
     )
     group.addoption(
@@ -147,6 +154,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
     missing = [name for name, (is_here, _) in _SERVERS.items() if not is_here()]
     if IS_WINDOWS:
         missing.append("posix")
+    if config.option.compress_values:
+        missing.append("uncompressed")
     compared = [item for item in items if any(map(item.get_closest_marker, missing))]
     if compared:
         config.hook.pytest_deselected(items=compared)
@@ -184,6 +193,17 @@ def seed(request: pytest.FixtureRequest) -> int:
     value = request.config.option.seed
     assert isinstance(value, int)
     return value
+
+
+@pytest.fixture(scope="session", autouse=True)
+def _compress_values(pytestconfig: pytest.Config) -> Iterator[None]:
+    if not pytestconfig.option.compress_values:
+        yield
+        return
+    mode = CompressingEverything()
+    yield
+    mode.undo()
+    assert mode.codec.compressions, "--compress-values was given, but no value was compressed"
 
 
 def pytest_collection_finish() -> None:

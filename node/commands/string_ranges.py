@@ -53,7 +53,7 @@ def append(call: Call) -> None:
 @in_core
 def strlen(call: Call) -> None:
     """Returns the length of a string in bytes."""
-    call.reply_integer(size_of(call.string(1)))
+    call.reply_integer(call.string_size(1))
 
 
 @command("SETRANGE key offset value", "write denyoom", UPDATE_KEY, traits=EDITS_STRING)

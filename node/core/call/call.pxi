@@ -56,6 +56,7 @@ cdef class Call(Words):
     cdef Buffer text
     # The expanded values of the two open collections, and of the most recent other key.
     cdef bytes expanded_first, expanded_second, expanded_other
+    cdef Entry *other_source
 
     def __cinit__(self):
         self.spares = [None] * (2 * KINDS)
@@ -99,10 +100,6 @@ cdef class Call(Words):
             return NULL
         if is_use:
             self.store.touch(&opened.place)
-            # Once a collection is open, the command may refer to the entry that would move.
-            if (opened.place.entry.shape & COMPRESSED and is_read and opened == &self.first
-                    and self.first.value == NULL and not self.has_two):
-                thaw_if_hot(self.store, &opened.place)
         return opened.place.entry
 
     cdef int _pass_expired(self, Opened *opened) except -1:
@@ -191,12 +188,30 @@ cdef class Call(Words):
 
     cdef int _read(self, int index, bint is_read, bint may_differ, Word *text) except -1:
         cdef Entry *entry = self._find(index, &self.first, is_read, True)
+        if entry != NULL and not entry.shape & (OBJECT | KIND_MASK | COMPRESSED):
+            text.at, text.size = value_of(entry), value_size(entry)
+            return 0
         text.at, text.size = b"", 0
-        if entry != NULL and not self._is_string(entry, text):
+        if entry == NULL:
+            return 0
+        if is_read and entry.shape & COMPRESSED:
+            thaw_if_hot(self.store, &self.first.place)
+        if not self._is_string(self.first.place.entry, text):
             if not may_differ:
                 raise WRONG_TYPE
             self.is_missing = True
         return 0
+
+    cdef int64_t string_size(self, int index) except -1:
+        cdef Entry *entry = self._find(index, &self.first, True, True)
+        cdef Word text
+        if entry == NULL:
+            return 0
+        if is_inline_string(entry):
+            return expanded_size(entry)
+        if not self._is_string(entry, &text):
+            raise WRONG_TYPE
+        return text.size
 
     cdef bint _is_string(self, Entry *entry, Word *text) except -1:
         """Return whether the value is a string, and if so, point `text` at it.
@@ -226,7 +241,7 @@ cdef class Call(Words):
         elif opened == &self.second:
             self.expanded_second = value
         else:
-            self.expanded_other = value
+            self.expanded_other, self.other_source = value, entry
         return word_in(value)
 
     cdef int set_string(self, int index, Word text, int64_t end_ms, const char *event) except -1:
@@ -397,7 +412,10 @@ cdef class Call(Words):
             if opened.value != NULL and is_same(opened.key, self.words[index]):
                 return <Collection>opened.value
             self.has_two = True
-        self._find(index, opened, not self.is_write, True)
+        if self._find(index, opened, not self.is_write, True) != NULL:
+            # Thawing moves the entry, so it is only safe before another key has been opened.
+            if opened.place.entry.shape & COMPRESSED and not (self.is_write or self.has_two):
+                thaw_if_hot(self.store, &opened.place)
         return self._value_at(opened, kind)
 
     cdef Collection _value_at(self, Opened *opened, uint32_t kind):

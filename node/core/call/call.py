@@ -310,6 +310,10 @@ class Call:
         self.is_missing = text is None
         return text or b""
 
+    def string_size(self, index: int) -> int:
+        """Return the length of a key's string, or 0 if the key is missing."""
+        return len(self.read_string(index))
+
     def maybe_string(self, index: int) -> Word:
         """Like `read_string`, but treat a value of another type as missing."""
         text = self._store.get(self.words[index])

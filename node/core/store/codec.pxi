@@ -77,10 +77,9 @@ cdef class Coder:
     cdef void *for_compressing
     cdef void *for_expanding
 
-    def __cinit__(self, Codec codec, int number, bytes content):
+    def __cinit__(self, Codec codec not None, bytes content not None):
         global COMPRESSING, EXPANDING, DIRECT_CODERS
-        self.codec, self.number = codec, number
-        CODERS[number] = <PyObject *>self
+        self.codec = codec
         if not find_zstd(dictionaries.library_path().encode(errors="surrogateescape")):
             self.dictionary = dictionaries.Dictionary(content)
             return
@@ -98,7 +97,8 @@ cdef class Coder:
 
     def __dealloc__(self):
         global COMPRESSING, EXPANDING, DIRECT_CODERS
-        CODERS[self.number] = NULL
+        if CODERS[self.number] == <PyObject *>self:
+            CODERS[self.number] = NULL
         if self.is_direct:
             zstd.freeCDict(self.for_compressing)
             zstd.freeDDict(self.for_expanding)
@@ -156,7 +156,6 @@ cdef class Coder:
 @cython.final
 cdef class Codec:
     cdef readonly Coder current
-    cdef list retired
     cdef public int64_t begin_bytes, thaw_below_bytes, raw_bytes, raw_max_bytes
     cdef public bint is_forced
     cdef public int64_t offered_bytes, stored_bytes, compressions, expansions, thaws
@@ -164,28 +163,32 @@ cdef class Codec:
     cdef int64_t wasted_bytes, skipped_count
 
     def __init__(self, timer):
-        self.retired, self.raw_max_bytes = [], INT64_MAX
+        self.raw_max_bytes = 1 << 62
 
     def adopt(self, bytes content):
         cdef Coder coder = None
         cdef int number = 0
         if content is not None:
+            coder = Coder(self, content)
+            # No Python code may run from here on, or another thread could take the same number.
             while CODERS[number] != NULL:
                 number += 1
                 if number == CODERS_MAX:
                     return False
-            coder = Coder(self, number, content)
-        if self.current is not None:
-            self.retired.append(self.current)
+            coder.number = number
+            CODERS[number] = <PyObject *>coder
         self.current, self.wasted_bytes = coder, 0
-        self.usage()
         return True
 
     def usage(self):
-        self.retired = [each for each in self.retired if each.value_count]
-        coders = self.retired if self.current is None else [*self.retired, self.current]
-        value_count = sum([each.value_count for each in coders])
-        return len(coders), value_count, sum([each.saved_bytes for each in coders])
+        cdef int64_t count = 0, value_count = 0, saved_bytes = 0
+        cdef int number
+        for number in range(CODERS_MAX):
+            if CODERS[number] != NULL and (<Coder>CODERS[number]).codec is self:
+                count += 1
+                value_count += (<Coder>CODERS[number]).value_count
+                saved_bytes += (<Coder>CODERS[number]).saved_bytes
+        return count, value_count, saved_bytes
 
     cdef inline bint is_candidate(self, size_t size) noexcept:
         return size >= CANDIDATE_MIN or self.is_forced

@@ -11,10 +11,14 @@ cdef int write_with_codec(Store store, Place *place, Word key, Word value, int64
     """Like `Store.write`, but compress the value first if appropriate."""
     cdef Codec codec = store.codec
     cdef Entry *old = place.entry
-    cdef bytes form
+    cdef bytes form, copy
     if codec.is_candidate(value.size):
         codec.offered_bytes += value.size
         if is_compressing(store) and should_compress_now(store, old, kind):
+            if not codec.current.is_direct:
+                # This releases the GIL, so another node could overwrite a static buffer.
+                copy = PyBytes_FromStringAndSize(value.at, value.size)
+                value = word_in(copy)
             form = codec.compress(value)
             kind |= TRIED if form is None else COMPRESSED
             if form is not None:
@@ -40,11 +44,18 @@ cdef bint should_compress_now(Store store, Entry *old, uint32_t kind) noexcept:
         return False  # The command is about to modify these bytes.
     if old == NULL or old.shape & OBJECT or store.codec.is_forced:
         return True
-    return not kind and old.shape & (COMPRESSED | TRIED) != 0 and not may_thaw(store)
+    if kind:
+        # Collections are built in steps. But HDEL, for example, is allowed above the memory limit.
+        return old.shape & COMPRESSED != 0 and not has_room_to_thaw(store)
+    return old.shape & (COMPRESSED | TRIED) != 0 and not may_thaw(store)
+
+
+cdef inline bint has_room_to_thaw(Store store) noexcept:
+    return store.budget.used_bytes < store.codec.thaw_below_bytes
 
 
 cdef inline bint may_thaw(Store store) noexcept:
-    return (store.codec is not None and store.budget.used_bytes < store.codec.thaw_below_bytes
+    return (store.codec is not None and has_room_to_thaw(store) and not store.is_no_touch
             and not store.draw(THAW_ODDS))
 
 
@@ -98,7 +109,7 @@ cdef int64_t compress_entry(Store store, Entry *entry, bint retries) except -1:
         entry.shape |= TRIED
     elif form is not None:
         recode(store, &place, form, COMPRESSED)
-    elif store.budget.used_bytes < codec.thaw_below_bytes:
+    elif has_room_to_thaw(store):
         recode(store, &place, value, TRIED)
     return ATTEMPT_BYTES + len(value)
 

@@ -159,7 +159,7 @@ cdef class Store(Saving):
                                | (LONG_KEY if size > 255 else 0))
         cdef size_t needed = (
             8 + size + length + 8 * ((flags & VOLATILE) + ((flags & LONG_KEY) >> 2)))
-        cdef size_t before = memory_of(old) if old != NULL else 0
+        cdef size_t before = 0, after = allocated(needed)
         cdef uint64_t long_size = size
         cdef PyObject *freed = NULL
         cdef int64_t stamp = <int64_t>(old.use >> 8) if old != NULL else -1
@@ -168,15 +168,17 @@ cdef class Store(Saving):
             return write_with_codec(self, place, Word(key, size), Word(value, length), end_ms, kind)
         if old != NULL:
             self.preserve(place, False)
-            if old.shape & OBJECT:
-                freed = reference_of(old).value
-        if old == NULL or allocated(entry_size(old)) != allocated(needed) or GUARD_BYTES:
+            before = allocated(entry_size(old))
+        if before != after or GUARD_BYTES:
             entry = <Entry *>allocate(needed)
             if entry == NULL:
                 raise MemoryError
         if old != NULL:
             self.lifetime_count -= old.shape & VOLATILE
-            if old.shape & COMPRESSED:
+            if old.shape & OBJECT:
+                freed = reference_of(old).value
+                before += reference_of(old).size
+            elif old.shape & COMPRESSED:
                 count_compressed(old, -1)
         if kind == OBJECT:
             note_reference(entry)
@@ -204,9 +206,11 @@ cdef class Store(Saving):
             if entry != old:
                 deallocate(old)
         place.entry = entry
-        if kind & COMPRESSED:
+        if kind == OBJECT:
+            after += reference_of(entry).size
+        elif kind & COMPRESSED:
             count_compressed(entry, 1)
-        self.count_bytes(<int64_t>memory_of(entry) - <int64_t>before)
+        self.count_bytes(<int64_t>after - <int64_t>before)
         self.stamp_written(place, stamp)
         if freed != NULL:
             Py_DECREF(<object>freed)
@@ -386,9 +390,15 @@ cdef class Store(Saving):
             while (entry := next_entry(&walk)) != NULL:
                 self._adopt(entry)
             return
-        for key, value, end_ms in other.items_of_slot(slot):
+        for key in other.keys_of_slot(slot):
+            entry = other.find_object(key).entry
             place = self.find_object(key)
-            self.write_object(&place, key, value, NO_END if end_ms is None else end_ms)
+            if entry.shape & OBJECT:
+                self.write_object(&place, key, other.value_object(entry), end_ms_of(entry))
+            else:
+                self.write(&place, key_of(entry), key_size(entry), value_of(entry),
+                           value_size(entry), end_ms_of(entry),
+                           entry.shape & (KIND_MASK | COMPRESSED))
         other.take_slots([slot])
 
     cdef inline void _adopt(self, Entry *entry) noexcept:
@@ -457,13 +467,15 @@ cdef class Store(Saving):
         return memory_of(entry) + 10
 
     def measure(self, bint wanted):
+        cdef Entry *entry
         if wanted == self.measures:
             return
         self.measures = wanted
         for slot in self.filled_slots():
-            for key, value, _ in self.items_of_slot(slot):
-                if type(value) is not bytes:
-                    self._note_size(key, value)
+            for key in self.keys_of_slot(slot):
+                entry = self.find_object(key).entry
+                if entry.shape & OBJECT:
+                    self._note_size(key, self.value_object(entry))
 
     def remeasure(self, bytes key):
         cdef Entry *entry = self.find_object(key).entry

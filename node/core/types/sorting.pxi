@@ -5,6 +5,10 @@ from libc.math cimport NAN
 cdef extern from "<string.h>":
     size_t strnlen(const char *text, size_t size)
 
+cdef enum:
+    # SORT keeps at most this many bytes of expanded values, and expands others for each comparison.
+    SORT_EXPANDED_MAX = 16777216
+
 cdef struct Ranked:
     Word text, key
     double weight
@@ -29,6 +33,28 @@ cdef int compare_falling(const void *one, const void *other) noexcept nogil:
 
 
 @cython.final
+cdef class LazyRow:
+    """A row whose key may be part of a compressed value."""
+
+    cdef Ranked row
+    cdef int sign
+    cdef Entry *source
+    cdef size_t offset
+
+    cdef bytes expand(self):
+        """Make the key valid for as long as the result is kept."""
+        cdef bytes value = None
+        if self.source != NULL:
+            value = expand_entry(self.source)
+            self.row.key.at = PyBytes_AS_STRING(value) + self.offset
+        return value
+
+    def __lt__(self, LazyRow other not None):
+        kept = self.expand(), other.expand()
+        return compare_rows(&self.row, &other.row, self.sign) < 0
+
+
+@cython.final
 cdef class Rows:
     cdef readonly int64_t size, count
     cdef readonly bint is_list, is_set
@@ -40,6 +66,9 @@ cdef class Rows:
     cdef Call call
     # The distinct expanded values that the keys of the rows point into.
     cdef dict expanded
+    cdef size_t expanded_bytes
+    # The rows whose keys weren't kept, by index.
+    cdef dict lazy
 
     def __dealloc__(self):
         free(self.all)
@@ -91,16 +120,29 @@ cdef class Rows:
 
     cdef inline int weigh(self, int64_t index, double weight, Word key) except -1:
         if self.call.expanded_other is not None:
-            key = self._kept(key)
+            key = self._kept(index, key)
         self.all[index].weight, self.all[index].key = weight, key
         return 0
 
-    cdef Word _kept(self, Word key) except *:
-        """Return a lasting copy of a key, which may point into a value that was just expanded."""
+    cdef Word _kept(self, int64_t index, Word key) except *:
+        """Preserve a key if it points into the value that was just expanded."""
+        cdef Word value = word_in(self.call.expanded_other)
+        cdef size_t offset = <size_t>key.at - <size_t>value.at
+        cdef LazyRow row
+        if offset >= value.size:
+            return key
+        if self.expanded is None:
+            self.expanded, self.lazy = {}, {}
         copy = object_of(&key)
-        self.call.expanded_other = None
-        self.expanded = self.expanded or {}
-        return word_in(self.expanded.setdefault(copy, copy))
+        if copy in self.expanded:
+            return word_in(self.expanded[copy])
+        if self.expanded_bytes < SORT_EXPANDED_MAX:
+            self.expanded[copy] = copy
+            self.expanded_bytes += key.size
+            return word_in(copy)
+        row = self.lazy[index] = LazyRow()
+        row.source, row.offset = self.call.other_source, offset
+        return key
 
     cdef int reverse(self) noexcept:
         cdef int64_t index
@@ -109,13 +151,28 @@ cdef class Rows:
                 self.all[self.count - 1 - index], self.all[index])
         return 0
 
-    cdef int order(self, bint is_descending) noexcept:
+    cdef int order(self, bint is_descending) except -1:
         cdef int64_t index
         for index in range(self.count):
             self.all[index].place = index
-        if self.count:
+        if self.lazy:
+            self._order_lazily(-1 if is_descending else 1)
+        elif self.count:
             qsort(self.all, self.count, sizeof(Ranked),
                   compare_falling if is_descending else compare_rising)
+        return 0
+
+    cdef int _order_lazily(self, int sign) except -1:
+        cdef int64_t index
+        cdef LazyRow row
+        cdef list rows = []
+        for index in range(self.count):
+            row = self.lazy.get(index) or LazyRow()
+            row.row, row.sign = self.all[index], sign
+            rows.append(row)
+        rows.sort()
+        for index in range(self.count):
+            self.all[index] = (<LazyRow>rows[index]).row
         return 0
 
 

@@ -6,12 +6,12 @@ commands and statistics must be equal, although the first node keeps moving all 
 
 from hashlib import sha1
 from random import Random
-from time import perf_counter
+from time import perf_counter, perf_counter_ns
 
 import pytest
 
 from clustrio.node import core
-from clustrio.node.core import plain
+from clustrio.node.core import Codec, plain
 from clustrio.node.data.digest import data_digest
 from clustrio.node.data.effects import EffectBatch, Interest
 from clustrio.node.dispatch.registry import Command
@@ -183,6 +183,9 @@ def twin_node(
         if is_plain:
             patch.setattr("clustrio.node.dispatch.requests.Loop", plain.Loop)
         node = MemoryNode(**settings)
+    if is_plain:
+        # With --compress-values, this node shows what is expected.
+        node.machine.keyspace.use_codec(Codec(perf_counter_ns))
     node.observe(False)
     return node
 

@@ -1,6 +1,7 @@
 """The compiled store and the plain one do the same, whatever is asked of them."""
 
 import random
+from time import perf_counter_ns
 from typing import Any
 
 import pytest
@@ -8,6 +9,8 @@ import pytest
 from clustrio.node.core import plain
 from clustrio.node.errors import CommandError
 from clustrio.slots.hashing import key_slot
+
+from ...support.compressing import force
 
 compiled: Any = pytest.importorskip(
     "clustrio.node.core.compiled", reason="there is no compiled core"
@@ -112,13 +115,17 @@ def contents(store: Any) -> list[tuple[object, ...]]:
 
 
 @pytest.mark.parametrize("number", range(40))
-def test_both_stores_do_the_same(seed: int, number: int) -> None:
+def test_both_stores_do_the_same(seed: int, number: int, pytestconfig: pytest.Config) -> None:
     rng = random.Random(f"{seed} {number}")
     stores = []
     for kind, core in ((PlainStore, plain), (CompiledStore, compiled)):
         effects = core.EffectsBase()
         effects.wants_events = effects.wants_misses = bool(number % 2)
         stores.append(kind(core.ClockBase(1000), effects, core.MemoryBudget(), number))
+    # Only one store compresses, so that the other shows what is expected.
+    compressing = stores[number // 2 % 2]
+    if pytestconfig.option.compress_values:
+        compressing.codec = force((plain, compiled)[number // 2 % 2].Codec(perf_counter_ns))
     for _ in range(600):
         name, arguments = some_call(rng)
         copies = [[*arguments], [*arguments]]
@@ -128,6 +135,8 @@ def test_both_stores_do_the_same(seed: int, number: int) -> None:
         assert results[0] == results[1], (name, arguments)
         assert stores[0].heard == stores[1].heard, (name, arguments)
         stores[1].move_out(1 << 40, True)
+        if name in ("get", "string"):
+            compressing.compress_some(0, 1 << 40, False)
         if rng.random() < 0.05:
             for store in stores:
                 store.clock.now_ms += 60
@@ -142,6 +151,9 @@ def test_both_stores_do_the_same(seed: int, number: int) -> None:
     for store in stores:
         store.take_slots()
         assert (store.used_bytes, store.budget.used_bytes) == (0, 0)
+    if pytestconfig.option.compress_values:
+        assert compressing.codec.compressions
+        assert compressing.codec.usage() == (1, 0, 0)
 
 
 def test_the_random_generator_does_not_know_the_secret() -> None:

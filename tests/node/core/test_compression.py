@@ -1,0 +1,346 @@
+"""Both cores compress the same values, and only the memory usage shows it."""
+
+import gc
+import tracemalloc
+from collections.abc import Iterator
+from contextlib import contextmanager
+from random import Random
+from time import perf_counter_ns
+from typing import Any
+
+import pytest
+
+from clustrio.node import core
+from clustrio.node.core import plain
+from clustrio.node.core.store import dictionaries
+from clustrio.node.data.digest import data_digest
+from clustrio.slots.hashing import key_slot
+
+from ...support.compressing import force, sample_dictionary, sample_text
+from ..harness import MemoryNode, unobserved_node
+
+_PLENTY = 1 << 62
+needs_compiled = pytest.mark.skipif(not core.IS_COMPILED, reason="there is no compiled core")
+
+
+@pytest.fixture(
+    params=[
+        "pure",
+        pytest.param("compiled", marks=needs_compiled),
+        pytest.param("compiled without C calls", marks=needs_compiled),
+    ]
+)
+def chosen(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Any:
+    """The module of a core."""
+    if request.param == "compiled without C calls":
+        monkeypatch.setattr(dictionaries, "library_path", lambda: "")
+    return plain if request.param == "pure" else core
+
+
+@pytest.fixture(autouse=True)
+def _free_dictionaries() -> Iterator[None]:
+    """Collect the test's stores, because a process can only have 256 dictionaries."""
+    yield
+    gc.collect(1)
+
+
+def new_store(module: Any, seed: int = 0x9E3779B97F4A7C15) -> Any:
+    store = module.Store(module.ClockBase(1000), module.EffectsBase(), module.MemoryBudget(), seed)
+    store.codec = module.Codec(perf_counter_ns)
+    assert store.codec.adopt(sample_dictionary())
+    return store
+
+
+def fill(store: Any, count: int, tag: bytes = b"") -> dict[bytes, bytes]:
+    values = {b"%b%d" % (tag, number): sample_text(number) for number in range(count)}
+    for key, value in values.items():
+        store.set(key, value)
+    return values
+
+
+def run_round(store: Any, retries: bool = False) -> int:
+    """Compress a whole store, and return the number of steps."""
+    position, steps = 0, 1
+    while position := store.compress_some(position, 2000, retries):
+        steps += 1
+    return steps
+
+
+# --- stores ---------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize("size", [64, 255, 256, 257, 1023, 1024, 16_384, 65_000])
+def test_a_string_shrinks_and_comes_back(chosen: Any, size: int) -> None:
+    store, value = new_store(chosen), sample_text(1, 20_000)[:size]
+    store.set(b"k", value)
+    store.set_expiry(b"k", 5000)
+    assert store.saved_bytes(b"k") >= size // 8
+    assert store.codec.usage() == (1, 1, store.saved_bytes(b"k"))
+    assert store.get(b"k") == store.look(b"k") == store.stored(b"k") == value
+    assert [*store.items_of_slot(key_slot(b"k"))] == [(b"k", value, 5000)]
+    assert store.entry_bytes(b"k") < size * 7 // 8 + 64
+    assert store.remove_many([b"k"]) == []
+    assert (store.codec.usage(), store.used_bytes) == ((1, 0, 0), 0)
+
+
+@pytest.mark.parametrize("value", [b"", b"a" * 63, b"a" * 65_001, Random(1).randbytes(500)])
+def test_short_long_and_random_strings_stay_raw(chosen: Any, value: bytes) -> None:
+    store = new_store(chosen)
+    store.set(b"k", value)
+    run_round(store)
+    assert (store.get(b"k"), store.saved_bytes(b"k")) == (value, 0)
+    assert store.codec.compressions == (len(value) == 500)
+
+
+def test_nothing_is_compressed_while_memory_is_plentiful(chosen: Any) -> None:
+    store = new_store(chosen)
+    store.codec.begin_bytes = _PLENTY
+    values = fill(store, 50)
+    fill(store, 50)
+    assert store.codec.compressions == 0
+    assert store.codec.raw_bytes == sum(map(len, values.values()))
+
+
+@pytest.mark.parametrize("tag", [b"", b"{one slot}"])
+def test_a_round_changes_only_the_memory_usage(chosen: Any, tag: bytes) -> None:
+    store = new_store(chosen)
+    store.set_access_metric(core.LAST_ACCESS)
+    store.codec.begin_bytes = _PLENTY
+    values = fill(store, 200, tag)
+    store.clock.now_ms += 7000
+    store.begin_saving()
+    store.mark_saved(tag + b"0")
+    before = store.used_bytes
+    assert run_round(store) > 5
+    assert store.codec.usage()[1] == store.codec.compressions == 200
+    assert store.budget.used_bytes == store.used_bytes < before * 0.7
+    assert {key: store.stored(key) for key in values} == values
+    assert {store.idle_s(key) for key in values} == {7}
+    assert [key for key in values if not store.is_unsaved(key)] == [tag + b"0"]
+    assert (store.hits, store.effects.dirty) == (0, 0)
+
+
+def test_hot_keys_thaw_and_cold_keys_rarely_do(chosen: Any) -> None:
+    store = new_store(chosen)
+    store.codec.thaw_below_bytes = _PLENTY
+    values = fill(store, 800)
+    assert all(store.get(key) == value for key, value in values.items())
+    assert 20 < store.codec.thaws < 80
+    store.codec.expansions = 0
+    for _ in range(300):
+        assert [store.get(b"%d" % number) for number in range(10)] == [*values.values()][:10]
+    assert store.codec.expansions < 500
+    assert not any(store.saved_bytes(b"%d" % number) for number in range(10))
+
+
+def test_hot_keys_are_overwritten_raw(chosen: Any) -> None:
+    store = new_store(chosen)
+    store.codec.thaw_below_bytes = _PLENTY
+    for number in range(1000):
+        store.set(b"k", sample_text(number))
+    assert store.codec.compressions < 200
+    assert store.codec.raw_bytes == len(store.get(b"k"))
+
+
+@pytest.mark.parametrize("reason", ["no memory", "no-touch"])
+def test_when_nothing_thaws(chosen: Any, reason: str) -> None:
+    store = new_store(chosen)
+    store.set(b"k", sample_text(1))
+    store.is_no_touch = reason == "no-touch"
+    store.codec.thaw_below_bytes = _PLENTY if store.is_no_touch else store.used_bytes
+    for _ in range(300):
+        store.get(b"k")
+    assert store.saved_bytes(b"k") > 0
+
+
+def test_incompressible_values_are_rarely_tried(chosen: Any) -> None:
+    store, rng = new_store(chosen), Random(1)
+    for number in range(1000):
+        store.set(b"random %d" % number, rng.randbytes(4096))
+    run_round(store)
+    assert store.codec.compressions < 64 + 1000 // 16 + 1
+    fill(store, 100)
+    assert store.codec.adopt(sample_dictionary(1))
+    for number in range(1000):
+        store.remove(b"random %d" % number)
+    run_round(store, retries=True)
+    assert store.codec.usage()[:2] == (1, 100)
+
+
+def test_a_dictionary_is_freed_with_its_last_value(chosen: Any) -> None:
+    store = new_store(chosen)
+    values = fill(store, 30)
+    assert store.codec.adopt(sample_dictionary(1))
+    assert store.codec.usage()[:2] == (2, 30)
+    run_round(store)
+    assert store.codec.usage()[:2] == (1, 30)
+    assert store.codec.adopt(None)
+    assert {key: store.get(key) for key in values} == values
+    removed = store.take_slots()
+    assert store.codec.usage()[:2] == (1, 30)
+    assert removed.free(1000) == []
+    assert store.codec.usage() == (0, 0, 0)
+
+
+@pytest.mark.parametrize("how", ["exchange", "adopt the table", "adopt the keys"])
+def test_values_outlive_their_store_and_codec(chosen: Any, how: str) -> None:
+    source, target = new_store(chosen), new_store(chosen, 5 << 64)
+    values = fill(source, 30, b"{t}")
+    target.codec = None
+    if how == "exchange":
+        target.exchange(source)
+    else:
+        if how == "adopt the keys":
+            target.set(b"hashed with another secret", b"")
+        target.adopt_slot(key_slot(b"t"), source)
+    assert source.used_bytes == 0
+    del source
+    gc.collect(1)
+    target.move_out(1 << 40, True)
+    assert {key: target.get(key) for key in values} == values
+    assert all(target.saved_bytes(key) > 0 for key in values)
+    target.take_slots()
+    assert target.used_bytes == 0
+
+
+def test_samples_are_the_original_candidates(chosen: Any) -> None:
+    store = new_store(chosen)
+    assert store.sample_values(10) == []
+    values = fill(store, 5)
+    store.set(b"short", b"x")
+    assert set(store.sample_values(300)) == set(values.values())
+    assert store.hits == 0
+
+
+@needs_compiled
+def test_dictionaries_are_limited_and_their_numbers_reused() -> None:
+    store, count = new_store(core), 0
+    while store.codec.adopt(sample_dictionary()):
+        store.set(b"%d" % count, sample_text(count))
+        count += 1
+    assert store.codec.usage()[:2] == (count, count)
+    assert all(store.get(b"%d" % number) == sample_text(number) for number in range(count))
+    store.remove(b"0")
+    assert store.codec.adopt(sample_dictionary())
+    store.take_slots()
+    assert store.codec.usage() == (1, 0, 0)
+
+
+# --- commands -------------------------------------------------------------------------------------
+
+_TEXTS = [sample_text(number, 8) for number in range(12)]
+_VALUES: dict[str, list[list[Any]]] = {
+    "string": [["SET", "k", sample_text(1)]],
+    "edited": [["SET", "k", sample_text(1)], ["APPEND", "k", "x"]],
+    "hash": [["HSET", "k", *_TEXTS]],
+    "list": [["RPUSH", "k", *_TEXTS]],
+    "set": [["SADD", "k", *_TEXTS]],
+    "zset": [["ZADD", "k", number, text] for number, text in enumerate(_TEXTS)],
+    "json": [["JSON.SET", "k", "$", b'{"text":"%b"}' % sample_text(1)]],
+}
+
+
+def compressing_node() -> tuple[MemoryNode, Any]:
+    """Return a node that compresses new values and doesn't thaw them, and its first database."""
+    node, codec = unobserved_node(), core.Codec(perf_counter_ns)
+    assert codec.adopt(sample_dictionary())
+    node.machine.keyspace.use_codec(codec)
+    return node, node.machine.keyspace.database(0)
+
+
+def store_compressed(node: MemoryNode, database: Any, kind: str) -> None:
+    node.send(*_VALUES[kind])
+    database.pack(b"k")
+    run_round(database)
+    assert database.saved_bytes(b"k") > 0
+
+
+@pytest.mark.parametrize("kind", _VALUES)
+def test_clients_do_not_notice_compression(kind: str) -> None:
+    (node, database), other = compressing_node(), unobserved_node()
+    other.send(*_VALUES[kind])
+    store_compressed(node, database, kind)
+    watcher = node.connect_resp3()
+    watcher.send(["CLIENT", "TRACKING", "ON", "BCAST"], ["WATCH", "k"])
+    node.advance(5000)
+    assert database.codec.adopt(sample_dictionary(1))
+    run_round(database)
+    assert node.call("OBJECT", "IDLETIME", "k") == 5
+    assert watcher.take_pushed() == []
+    assert watcher.send(["MULTI"], ["EXEC"]) == ["OK", []]
+    requests = [["TYPE", "k"], ["OBJECT", "ENCODING", "k"], ["STRLEN", "k"], ["COPY", "k", "copy"]]
+    requests += [["RENAME", "copy", "new"], ["MOVE", "new", "1"], ["SWAPDB", "0", "1"]]
+    # The order of a pure-Python set depends on its history.
+    requests += [] if kind == "set" and not core.IS_COMPILED else [["DUMP", "new"]]
+    assert node.send(*requests) == other.send(*requests)
+    assert data_digest(node.machine.keyspace) == data_digest(other.machine.keyspace)
+
+
+@pytest.mark.parametrize("kind", _VALUES)
+def test_the_test_mode_compresses_every_kind(kind: str, pytestconfig: pytest.Config) -> None:
+    node = MemoryNode()
+    node.send(*_VALUES[kind], ["SET", "short", "1"])
+    database = node.machine.keyspace.database(0)
+    is_compressed = [database.saved_bytes(key) != 0 for key in (b"k", b"short")]
+    assert is_compressed == [pytestconfig.option.compress_values] * 2
+
+
+@needs_compiled
+@pytest.mark.parametrize("kind", ["string", "edited", "hash"])
+def test_commands_about_keys_do_not_expand_values(kind: str) -> None:
+    node, database = compressing_node()
+    store_compressed(node, database, kind)
+    database.codec.expansions = 0
+    node.send(["STRLEN", "k"], ["TYPE", "k"], ["EXISTS", "k"], ["EXPIRE", "k", 9], ["TTL", "k"])
+    node.send(["SCAN", 0, "TYPE", "hash"], ["DEL", "k"])
+    assert database.codec.expansions == 0
+
+
+@needs_compiled
+def test_a_full_node_keeps_modified_collections_compressed() -> None:
+    node, database = compressing_node()
+    store_compressed(node, database, "hash")
+    assert node.call("HDEL", "k", _TEXTS[0]) == 1
+    assert database.saved_bytes(b"k") > 0
+    database.codec.thaw_below_bytes = _PLENTY
+    assert node.call("HDEL", "k", _TEXTS[2]) == 1
+    assert database.saved_bytes(b"k") == 0
+
+
+@contextmanager
+def python_memory_below(limit_bytes: int) -> Iterator[None]:
+    tracemalloc.start()
+    try:
+        yield
+        assert tracemalloc.get_traced_memory()[1] < limit_bytes
+    finally:
+        tracemalloc.stop()
+
+
+@needs_compiled
+def test_sort_keeps_a_limited_number_of_expanded_values() -> None:
+    node, database = compressing_node()
+    order = Random(1).sample(range(700), 700)
+    for rank, number in enumerate(order):
+        database.set(b"w%d" % number, b"a" * 60_000 + b"%04d" % rank)
+    node.call("RPUSH", "l", *range(700), "missing")
+    expected = [b"missing", *(b"%d" % number for number in order)]
+    with python_memory_below(20 << 20):
+        assert node.call("SORT", "l", "BY", "w*", "ALPHA") == expected
+        assert node.call("SORT", "l", "BY", "w*", "ALPHA", "DESC") == expected[::-1]
+
+
+@needs_compiled
+def test_nodes_share_no_buffers_while_zstd_releases_the_gil(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    monkeypatch.setattr(dictionaries, "library_path", lambda: "")
+    (node, database), other = compressing_node(), unobserved_node()
+    force(database.codec)
+
+    def let_the_other_node_run(dictionary: object, value: bytes) -> None:
+        other.call("INCRBYFLOAT", "k", "7.25")
+
+    monkeypatch.setattr(dictionaries.Dictionary, "compress", let_the_other_node_run)
+    assert node.call("INCRBYFLOAT", "k", "1.75") == b"1.75"
+    assert node.call("GET", "k") == b"1.75"
