@@ -145,6 +145,9 @@ def test_both_stores_do_the_same(seed: int, number: int, pytestconfig: pytest.Co
         assert stores[0].lifetime_count == stores[1].lifetime_count, (name, arguments)
     assert contents(stores[0]) == contents(stores[1])
     uncounted = [sorted(map(repr, store.uncounted(1000))) for store in stores]
+    if compressing.codec is not None:
+        # An edited string is counted once it has been compressed.
+        uncounted = [[text for text in each if "bytearray" not in text] for each in uncounted]
     assert uncounted[0] == uncounted[1]
     assert all(store.uncounted(0) == [] for store in stores)
     assert [store.hits for store in stores] == [stores[0].hits] * 2
