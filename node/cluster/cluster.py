@@ -364,6 +364,7 @@ class Cluster:
             case FlushData():
                 for database in self._kernel.keyspace.existing():
                     database.clear()
+                self._kernel.compression.discard_dictionary()
                 if self.guard is not None:
                     self.guard.on_flushed()
                 if self._kernel.config.appendonly:

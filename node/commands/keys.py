@@ -246,6 +246,8 @@ def flushdb(session: Session, args: list[bytes]) -> bytes:
     _check_flush_mode(args)
     db = session.db
     _clear(session, db)
+    if not session.kernel.keyspace.key_count():
+        session.kernel.compression.discard_dictionary()
     db.effects.record_flush(db.index)
     # Replicate the command even if the database was empty, since a replica may still have keys.
     db.effects.propagate_instead(db.index, args)

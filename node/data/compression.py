@@ -24,6 +24,7 @@ from ..core import NO_EVICTION, Codec
 from ..core.store.dictionaries import Dictionary, is_worthwhile, load_zstd, train
 from .chores import Chores
 from .database import Database
+from .defrag import Defrag
 from .keyspace import Keyspace
 
 #: Runs a function in a thread. The loop then calls back with its result or its failure.
@@ -43,11 +44,11 @@ _LAST_RESORT_PART: Final = 1024
 #: Eviction only waits for a round if the previous one freed 1/N of `maxmemory`.
 _USEFUL_PART: Final = 256
 #: Sampling stops at 1/N of `maxmemory` within these bounds, at this many values, or after looking
-#: at this many keys.
+#: at this many keys. Training holds the GIL for about 0.3 ms per 1,000 values.
 _SAMPLE_PART: Final = 32
 _SAMPLE_MIN_BYTES: Final = 256 << 10
 _SAMPLE_MAX_BYTES: Final = 2 << 20
-_SAMPLES_MAX: Final = 12_000
+_SAMPLES_MAX: Final = 8000
 _ATTEMPTS_MAX: Final = 50_000
 #: One sample in this many is used to measure the dictionary instead of to train it.
 _TESTED_PART: Final = 8
@@ -123,11 +124,12 @@ class Compression:
         self,
         keyspace: Keyspace,
         chores: Chores,
+        defrag: Defrag,
         timer: Callable[[], int],
         warn: Callable[[str], None],
     ) -> None:
         self._own_keyspace = self._keyspace = keyspace
-        self._warn = warn
+        self._defrag, self._warn = defrag, warn
         self.codec: Final = Codec(timer)
         #: A server replaces this, so that training doesn't block its clients.
         self.run_job: RunJob = _run_at_once
@@ -152,8 +154,10 @@ class Compression:
         self._is_round_useful = True
         #: Whether writes would be rejected without the work in progress.
         self._is_last_resort = False
-        #: The codec's `offered_bytes` at the start of the last round and after the last training.
-        self._offered_at_round = self._offered_at_training = 0
+        #: The part of the codec's `offered_bytes` that is known not to be raw.
+        self._settled_bytes = 0
+        #: The codec's `offered_bytes` after the last training.
+        self._offered_at_training = 0
         #: The number of times that `maxmemory` must be written before the next training.
         self._pause = 0.0
         #: The lowest memory usage and the highest compression ratio since the last training.
@@ -242,11 +246,17 @@ class Compression:
             if is_empty or not self._limit_bytes:
                 self.discard_dictionary()
         self._least_bytes = min(self._least_bytes, self._data_bytes)
+        # Writes that were compressed immediately don't explain values that become raw later.
+        settled_bytes = self.codec.offered_bytes - self.codec.raw_bytes
+        self._settled_bytes = max(self._settled_bytes, settled_bytes)
         # While there are two keyspaces, the codec's statistics cover both.
         if self._is_tight and self._keyspace is self._own_keyspace and not self._has_round:
             ratio = 1 + saved_bytes / max(1, self._data_bytes)
             self._best_ratio = max(self._best_ratio, ratio)
             self._has_worsened = ratio < _WORSE * self._best_ratio
+            is_useless = self._content is not None and saved_bytes < DICTIONARY_BYTES // 2
+            if is_useless and not self._has_training:
+                self._adopt(None)
         self._publish()
 
     # --- the memory limit -------------------------------------------------------------------------
@@ -331,7 +341,8 @@ class Compression:
             # Leave the remaining memory to writes.
             codec.thaw_below_bytes = self._close_bytes
         else:
-            codec.thaw_below_bytes = self._maxmemory_bytes - self._overhead_bytes
+            # Hot keys must also thaw in a cache that is exactly at its limit.
+            codec.thaw_below_bytes = self._maxmemory_bytes - self._overhead_bytes + 1
         if not limit_bytes:
             codec.raw_max_bytes = _NEVER_BYTES
         elif self._is_promising or not self._is_close:
@@ -366,6 +377,8 @@ class Compression:
                     self._round = None
             if is_time_up():
                 break
+        # Compressed values move to other pages, and the space they leave must be returned in time.
+        self._defrag.catch_up()
         if not (self._has_round or self._has_training):
             self._is_last_resort = False
         self.on_tick()
@@ -379,7 +392,7 @@ class Compression:
         most_bytes = self._limit_bytes // _RAW_PART
         if not self._is_close:
             return most_bytes
-        written_bytes = self.codec.offered_bytes - self._offered_at_round
+        written_bytes = self.codec.offered_bytes - self._settled_bytes
         return min(most_bytes, self._limit_bytes // _THAWED_PART + written_bytes)
 
     @property
@@ -392,7 +405,7 @@ class Compression:
         )
 
     def _run_round(self) -> Iterator[None]:
-        self.codec.raw_bytes, self._offered_at_round = 0, self.codec.offered_bytes
+        self.codec.raw_bytes, self._settled_bytes = 0, self.codec.offered_bytes
         self.round_count += 1
         freed_bytes = 0
         for database in self._databases():

@@ -62,7 +62,7 @@ class Kernel:
         self.keyspace.packer.join(self.chores)
         #: Defragments the pages in which keys are stored.
         self.defrag = Defrag(self.keyspace, self.chores, timer)
-        self.compression = Compression(self.keyspace, self.chores, timer, log.warning)
+        self.compression = Compression(self.keyspace, self.chores, self.defrag, timer, log.warning)
         #: Frees large objects in small steps.
         self.garbage = self.keyspace.garbage = LazyFree(self.chores)
         #: Filled in by `PubSub`.

@@ -300,6 +300,7 @@ class Eviction:
     def on_tick(self) -> None:
         """Measure memory that can grow without writes. The chore evicts any excess."""
         self._compression.on_tick()
+        self._on_compression_progress()
         if not self._limit.maxmemory_bytes:
             self._fit_adaptive()
             return
