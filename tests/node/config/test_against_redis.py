@@ -36,6 +36,7 @@ OURS = {
     *("cluster-forward", "cluster-replicas-vote", "http-port", "rdb-dialect", "tls-http"),
     *("cluster-durable", "cluster-durable-witness", "cluster-read-leases"),
     *("cluster-suspect-on-refusal", "miss-ratio-curve", "rdb-skip-refused-keys"),
+    "value-compression",
     *("cluster-join", "cluster-shards", "cluster-replicas", "cluster-machine"),
     *(
         "cluster-replace-after",
