@@ -287,8 +287,7 @@ def _establish(
 
 
 def _keys(session: Session, args: list[bytes], slot_migration: SlotMigration) -> bytes:
-    slot_migration.receive(session, args[3:])
-    return OK
+    return slot_migration.receive(session, args[3:])
 
 
 def _replicate(

@@ -277,6 +277,11 @@ class Compression:
         """Whether the thread is at work. `catch_up` may have nothing to do until it finishes."""
         return self._job is not None and not self._job.is_done
 
+    @property
+    def has_work(self) -> bool:
+        """Whether a training or a round is due or running, however much memory is free."""
+        return self.is_training or bool(self._backlog())
+
     def catch_up(self, is_time_up: Callable[[], bool]) -> None:
         """Do some of the chore's work now. Don't call this while a command is running."""
         if self._step(is_time_up):

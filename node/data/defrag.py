@@ -38,6 +38,7 @@ class Defrag:
 
     def __init__(self, keyspace: Keyspace, chores: Chores, timer: Callable[[], int]) -> None:
         self._keyspace = keyspace
+        self._aside: Keyspace | None = None
         self._clock, self._timer = keyspace.clock, timer
         self._round: Iterator[None] | None = None
         #: `PageUse.marks` at the start of the last pass over the keys, and the time that pass
@@ -61,6 +62,10 @@ class Defrag:
     def claim_pages(self) -> None:
         """Count all pages toward this node's limit, as it's the only node in the process."""
         self._is_alone = True
+
+    def follow(self, keyspace: Keyspace | None) -> None:
+        """Also move the data of a keyspace that is being loaded aside, or stop doing so."""
+        self._aside = keyspace
 
     def reset_counts(self) -> None:
         """Reset the statistics, for CONFIG RESETSTAT."""
@@ -140,7 +145,8 @@ class Defrag:
         while start := mark_pages(start, _MARKED_AT_ONCE):
             yield
         self._marks = page_use().marks
-        for database in (*self._keyspace.existing(), *self._keyspace.staged):
+        aside = () if self._aside is None else self._aside.existing()
+        for database in (*self._keyspace.existing(), *self._keyspace.staged, *aside):
             while self._move(database):
                 yield
         self._ended_ms = self._clock.monotonic_ms

@@ -12,6 +12,7 @@ from ..data.chores import Chores
 from ..data.clock import Clock
 from ..data.compression import Compression
 from ..data.defrag import Defrag
+from ..data.intake import Intake
 from ..data.keyspace import Keyspace
 from ..data.lazyfree import LazyFree
 from ..data.limits import CollectionLimits
@@ -63,6 +64,7 @@ class Kernel:
         #: Defragments the pages in which keys are stored.
         self.defrag = Defrag(self.keyspace, self.chores, timer)
         self.compression = Compression(self.keyspace, self.chores, self.defrag, timer, log.warning)
+        self.intake = Intake(self.keyspace, self.compression, self.defrag, timer)
         #: Frees large objects in small steps.
         self.garbage = self.keyspace.garbage = LazyFree(self.chores)
         #: Filled in by `PubSub`.

@@ -16,15 +16,18 @@ from typing import Final, Protocol
 from ...gossip import commands
 from ..callbacks import do_nothing
 from ..cluster.cluster import Cluster
+from ..dispatch.chore_waits import ChoreWait
+from ..dispatch.clients import Clients
 from ..dispatch.gate import Gate
 from ..dispatch.holds import Holds
 from ..dispatch.kernel import Kernel
-from ..dispatch.session import ClientFeature, Session
+from ..dispatch.session import ClientFeature, Session, Wait
 from ..errors import CommandError
 from ..features.eviction import Eviction
 from ..features.maintenance import Maintenance
 from ..formats.rdb import Dialect
 from ..persistence.status import Persistence
+from ..resp.encoder import OK
 from .checks import check_importable, check_startable
 from .exports import Export
 from .imports import Import
@@ -66,6 +69,12 @@ class ImportLink(ClientFeature):
         self._migration.fail(self.job, "Connection lost to source")
 
 
+class _Pause(Wait):
+    """Delays the next request of an import's source."""
+
+    input_max_bytes = ChoreWait.input_max_bytes
+
+
 class SlotTransport(Protocol):
     """The runtime interface for running migration jobs."""
 
@@ -79,6 +88,7 @@ class SlotMigration:
     def __init__(
         self,
         kernel: Kernel,
+        clients: Clients,
         gate: Gate,
         holds: Holds,
         memory: Eviction,
@@ -87,6 +97,7 @@ class SlotMigration:
         cluster: Cluster,
     ) -> None:
         self._kernel = kernel
+        self._clients = clients
         self._gate = gate
         self._holds = holds
         self._memory = memory
@@ -412,14 +423,22 @@ class SlotMigration:
         job.acked_ms = self._kernel.clock.steady_ms
         return job
 
-    def receive(self, session: Session, words: list[bytes]) -> None:
-        """Import a chunk created by `Export.next_piece()`. May raise CommandError."""
+    def receive(self, session: Session, words: list[bytes]) -> bytes:
+        """Import a chunk from `Export.next_piece()` and return the reply, or raise CommandError."""
         job = self.import_of(session)
         try:
             self._imports[job].apply(words)
         except CommandError as failure:
             self.fail(job, failure.text.decode("latin-1"))
             raise
+        return self._paced(session, job, words, OK) if session.may_block else OK
+
+    def _paced(self, session: Session, job: SlotJob, words: list[bytes], reply: bytes) -> bytes:
+        """Return the reply to a source, or delay it while value compression is behind."""
+        if job.is_over or not (pause_ms := self._imports[job].pause_ms(words)):
+            return reply
+        wait = _Pause("paused", self._kernel.clock.now_ms + pause_ms, lambda: reply, do_nothing)
+        return self._clients.park(session, wait)
 
     # --- importing from a Valkey node -------------------------------------------------------------
 
@@ -434,7 +453,7 @@ class SlotMigration:
 
         def interpret(args: list[bytes]) -> bytes:
             job.acked_ms = self._kernel.clock.steady_ms
-            return source.run(args)
+            return self._paced(session, job, args, source.run(args))
 
         session.interpret = interpret
         session.regate()

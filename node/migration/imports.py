@@ -13,6 +13,7 @@ from ...slots.hashing import key_slot
 from ..cluster.trimming import SlotTrimmer
 from ..data.database import Database
 from ..data.effects import EffectBatch, Effects, Interest
+from ..data.intake import Trickle
 from ..dispatch.kernel import Kernel
 from ..dispatch.registry import Command
 from ..dispatch.session import Session
@@ -65,6 +66,7 @@ class Import:
         self._selected = self._select(0)
         #: Whether a flush deleted staged keys, in which case the slots must not be taken.
         self.is_flushed = False
+        self._trickle = Trickle()
         self._flush_watch = _FlushWatch(self._on_flush)
         self._effects.add_consumer(self._flush_watch)
 
@@ -89,6 +91,12 @@ class Import:
             staged.is_replica = True
             keyspace.staged.append(staged)
         return staged
+
+    def pause_ms(self, words: list[bytes]) -> int:
+        """Return how long the source must wait after a request, so that compression can keep up."""
+        if not self._kernel.compression.is_behind:
+            return 0
+        return self._trickle.pause_ms(sum(map(len, words)))
 
     def apply(self, words: list[bytes]) -> None:
         """Store a chunk created by `Export.next_piece`."""

@@ -6,6 +6,7 @@ from typing import Final
 
 import trio
 
+from ...dispatch.kernel import Kernel
 from ...formats.manifest import Manifest, ManifestError
 from ...machine import Machine
 from ...platforms import clocks, files
@@ -13,6 +14,7 @@ from ..system.disk import size_of
 from ..system.log import RedisLog
 from .aof_files import AofFiles
 from .file_loader import LoadError, load_aof, load_snapshot
+from .pacing import compress_loaded
 from .set_aside import SetAsideFiles
 from .temporary_files import remove_leftovers
 
@@ -141,9 +143,12 @@ class DataLoader:
 
     async def _load_in_turns(self, steps: Iterator[None], on_long: Callable[[], None]) -> None:
         slice_ends = clocks.monotonic() + _LOADING_ALONE_S
-        effects = self._machine.keyspace.effects
+        kernel, effects = self._machine.parts[Kernel], self._machine.keyspace.effects
         dirty_before = effects.dirty
         for _ in steps:
+            if kernel.intake.step():
+                on_long()
+                await compress_loaded(kernel)
             if clocks.monotonic() >= slice_ends:
                 on_long()
                 await trio.lowlevel.checkpoint()
@@ -167,7 +172,7 @@ class DataLoader:
                 self._clear()
             machine.loading.begin(0, "DEBUG")
             for _ in load():
-                pass
+                machine.parts[Kernel].intake.make_room()
         except (LoadError, OSError) as failure:
             self._log.warning(f"Error loading the data: {failure}")
             return False

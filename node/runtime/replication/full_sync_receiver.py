@@ -6,6 +6,7 @@ emptied data set (`on-empty-db`), or loaded into a second data set, which then r
 """
 
 import contextlib
+import math
 import os
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import aclosing
@@ -29,6 +30,7 @@ from ...platforms import files, process, threads
 from ...replication.replica import EOF_MARK_BYTES, FullResync, LinkError, Transfer
 from ...scripting.functions import Functions
 from ..clients.dataplane import DataPlane
+from ..persistence.pacing import compress_loaded
 from ..persistence.persistence import ServerPersistence
 from ..persistence.snapshots import temporary_transfer_path
 from ..system.log import RedisLog
@@ -36,6 +38,9 @@ from ..system.log import RedisLog
 _PIECE_BYTES: Final = 64 * 1024
 _REST_S: Final = 0.1
 _FREEING_S: Final = 0.002
+#: The longest pause for compression after each piece from the socket. The primary drops a replica
+#: that stops reading.
+_COMPRESSING_S: Final = 0.05
 #: Snapshots up to this size are validated by parsing them before the old data is deleted.
 _SMALL_BYTES: Final = 64 * 1024
 
@@ -335,10 +340,11 @@ class FullSyncReceiver:
         fresh.record_uses_like(own)
         functions = machine.functions.new_set()
         try:
-            sink, file = await self._load(pieces, fresh, functions, file)
-            if not sink.loaded_count and self._rejects_empty_snapshot(resync):
-                self._refuse()
-            await self._protect_old_data()
+            with machine.parts[Kernel].intake.aside(fresh):
+                sink, file = await self._load(pieces, fresh, functions, file)
+                if not sink.loaded_count and self._rejects_empty_snapshot(resync):
+                    self._refuse()
+                await self._protect_old_data()
         except BaseException:
             # A keyspace contains reference cycles, so dropping it doesn't free its keys.
             for database in fresh.existing():
@@ -358,7 +364,7 @@ class FullSyncReceiver:
         file: str | None,
     ) -> tuple[KeyspaceSink, str | None]:
         """Load the snapshot. Return the sink, and `file` if it has been synced to disk."""
-        loading = self._machine.loading
+        loading, kernel = self._machine.loading, self._machine.parts[Kernel]
         self._log.notice("MASTER <-> REPLICA sync: Loading DB in memory")
         sink, reader = self._reader(keyspace, functions.load_stored)
         try:
@@ -372,6 +378,7 @@ class FullSyncReceiver:
                     loaded_before = sink.loaded_count
                     reader.feed(part)
                     loading.progress(len(part))
+                    await compress_loaded(kernel, math.inf if self.has_all else _COMPRESSING_S)
                     await self._rest(sink.loaded_count - loaded_before, is_last=reader.is_done)
             reader.finish()
             if file is not None and not self.has_all:

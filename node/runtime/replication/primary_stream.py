@@ -7,6 +7,9 @@ is applied immediately, but never in the middle of a long command that is lettin
 A write to a large value that a snapshot hasn't saved yet waits until the value is saved, so that
 the replica's clients aren't blocked. The stream is still read in the meantime, to keep the link
 alive and to notice immediately if it is lost.
+
+While value compression is behind and the data exceeds `maxmemory`, the stream is read slowly (see
+`data/intake.py`). The rest of it waits on the primary.
 """
 
 from collections.abc import Awaitable, Callable
@@ -15,18 +18,23 @@ from typing import Final
 import trio
 
 from ....gossip.fencing import ACK_INTERVAL_MS
+from ...data.intake import Trickle
 from ...dispatch.session import ClientKind, Session
 from ...formats.aof_reader import command_at, least_size
 from ...persistence.replay import Replay, ReplayError
 from ...platforms import sockets
 from ...replication.replica import LinkError
 from ..clients.dataplane import DataPlane
+from ..persistence.pacing import compress_loaded
 from ..system.clock import set_clock
 
 #: The maximum size of a read; clients wait while it is applied.
 _READ_BYTES: Final = 32 * 1024
 #: Once this much input has piled up, the stream stops waiting for a snapshot.
 _HELD_MAX_BYTES: Final = 8 * 1024 * 1024
+#: A member of a durable shard only lets compression delay its stream by 1/N of the node timeout,
+#: because the primary's lease depends on timely acknowledgments.
+_DELAY_PART: Final = 8
 
 
 class StreamApplier:
@@ -51,6 +59,9 @@ class StreamApplier:
         #: Whether the next command has to wait for a snapshot, and whether that wait is over.
         self._is_waiting = False
         self._is_saved = trio.Event()
+        self._trickle = Trickle()
+        #: The total length of the pauses since the last time that a read emptied the socket.
+        self._delay_ms = 0
 
     def apply(self, data: bytes) -> bool:
         """Process input, and return whether to send an acknowledgment to the primary.
@@ -70,6 +81,25 @@ class StreamApplier:
         else:
             self._pieces.append(data)
         return self.go_on()
+
+    def pause_ms(self, size_bytes: int) -> int:
+        """Return how long to `pause` after applying a read of `size_bytes`. Usually this is 0."""
+        machine = self._machine
+        if size_bytes < _READ_BYTES // 4:
+            self._delay_ms = 0
+        is_full = machine.keyspace.budget.used_bytes > machine.config.maxmemory
+        if not (is_full and self._session.kernel.compression.is_behind):
+            return 0
+        most_ms = machine.config.cluster_node_timeout // _DELAY_PART
+        if machine.replication.is_member and self._delay_ms >= most_ms:
+            return 0
+        pause_ms = self._trickle.pause_ms(size_bytes)
+        self._delay_ms += pause_ms
+        return pause_ms
+
+    async def pause(self, most_ms: int) -> None:
+        """Compress values instead of reading the stream."""
+        await compress_loaded(self._session.kernel, most_ms / 1000)
 
     def go_on(self) -> bool:
         """Apply pending input, unless CLIENT PAUSE is active or a snapshot must go first."""
@@ -183,21 +213,26 @@ class DirectReader:
         self._descriptor = descriptor
         self._applier = applier
         self._acknowledge = acknowledge
-        self._is_over = trio.Event()
+        #: Set when the link has failed or the stream has to pause.
+        self._is_interrupted = trio.Event()
+        self._pause_ms = 0
         self._failure: Exception | None = None
 
     async def run(self) -> None:
         """Apply the stream until the link fails with LinkError, OSError or ReplayError."""
-        self._plane.add_reader(self._descriptor, self._on_readable)
-        try:
-            await self._is_over.wait()
-        finally:
-            self._plane.remove_reader(self._descriptor)
-        assert self._failure is not None
-        raise self._failure
+        while True:
+            self._is_interrupted = trio.Event()
+            self._plane.add_reader(self._descriptor, self._on_readable)
+            try:
+                await self._is_interrupted.wait()
+            finally:
+                self._plane.remove_reader(self._descriptor)
+            if self._failure is not None:
+                raise self._failure
+            await self._applier.pause(self._pause_ms)
 
     def _on_readable(self) -> None:
-        if self._plane.is_in_command or self._failure is not None:
+        if self._plane.is_in_command or self._is_interrupted.is_set():
             return
         try:
             data = sockets.read(self._descriptor, _READ_BYTES)
@@ -205,8 +240,12 @@ class DirectReader:
                 raise LinkError("Connection with master lost.")
             if self._applier.apply(data):
                 self._acknowledge()
+            self._pause_ms = self._applier.pause_ms(len(data))
+            if self._pause_ms:
+                self._is_interrupted.set()
+                self._plane.scheduler.call_soon()
         except BlockingIOError:
             return
         except (OSError, LinkError, ReplayError) as failure:
             self._failure = failure
-            self._is_over.set()
+            self._is_interrupted.set()

@@ -391,6 +391,8 @@ class ReplicaLink:
                     self._plane.flush_awake()
                     if wants_ack:
                         await wire.send(self._acknowledgement())
+                    if pause_ms := applier.pause_ms(len(data)):
+                        await applier.pause(pause_ms)
                 await DirectReader(
                     self._plane,
                     wire.descriptor,

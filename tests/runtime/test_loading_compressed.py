@@ -1,0 +1,218 @@
+"""With `value-compression yes`, a node can load what it holds within the same memory limit.
+
+The data is four times as large as the limit, so a node that loads it raw exceeds the allowance.
+"""
+
+import json
+import shutil
+import subprocess
+from collections.abc import Iterator
+from contextlib import ExitStack
+from itertools import islice
+from pathlib import Path
+from random import Random
+from typing import Any, Final
+
+import pytest
+
+from clustrio.node.core import IS_COMPILED
+from clustrio.slots.hashing import key_slot
+
+from ..support.platforms import IS_LINUX
+from ..support.servers import ServerProcess, client_of, start_clustrio, start_redis
+from ..support.waiting import wait_for
+
+pytestmark = [
+    pytest.mark.slow,
+    pytest.mark.skipif(not IS_LINUX, reason="reads /proc"),
+    pytest.mark.skipif(not IS_COMPILED, reason="the pure-Python core only estimates its memory"),
+]
+
+_MB: Final = 1 << 20
+_LIMIT_BYTES: Final = 12 * _MB
+_ALLOWED_BYTES: Final = 1.15 * _LIMIT_BYTES + 16 * _MB
+_KEY_COUNT: Final = 12_000
+_COMPRESSING: Final = ("--maxmemory", str(_LIMIT_BYTES), "--value-compression", "yes")
+_NO_DELAY: Final = ("--repl-diskless-sync-delay", "0")
+_CLUSTER: Final = ("--cluster-enabled", "yes", "--cluster-databases", "2")
+
+Request = tuple[str | int, ...]
+
+
+def _requests() -> Iterator[Request]:
+    """Yield the writes for one slot. Only a dictionary that has seen a database can shrink it."""
+    rng = Random(1)
+    for database in range(2):
+        yield "SELECT", database
+        phrases = [rng.randbytes(250).hex() for _ in range(16)]
+        for number in range(_KEY_COUNT // 2):
+            key, parts = f"{{tag}}{number}", rng.sample(phrases, 8)
+            if number % 8 == 0:
+                yield "JSON.SET", key, "$", json.dumps(parts)
+            elif number % 8 == 1:
+                yield "HSET", key, *(word for n in range(8) for word in (n, parts[n][:60]))
+            else:
+                yield "SET", key, "".join(parts)
+
+
+def _send(server: ServerProcess, requests: Iterator[Request]) -> None:
+    with client_of(server) as client:
+        while some := [*islice(requests, 100)]:
+            for request in some:
+                client.send(*request)
+            for _ in some:
+                assert (reply := client.read()).kind != b"-", reply
+
+
+def _call(server: ServerProcess, *words: str | int | bytes) -> Any:
+    with client_of(server) as client:
+        reply = client.call(*words)
+    assert reply.kind != b"-", reply
+    return reply.value
+
+
+def _info(server: ServerProcess) -> dict[str, str]:
+    lines = _call(server, "INFO").decode().splitlines()
+    return dict(line.split(":", 1) for line in lines if ":" in line)
+
+
+def _wait_for_sync(primary: ServerProcess, replica: ServerProcess) -> None:
+    wait_for(lambda: _info(replica)["master_link_status"] == "up")
+    offset = int(_info(primary)["master_repl_offset"])
+    wait_for(lambda: int(_info(replica)["slave_repl_offset"]) >= offset)
+
+
+def _rewrite(server: ServerProcess) -> None:
+    _call(server, "CONFIG", "SET", "appendonly", "yes")
+    fields = ("aof_rewrite_in_progress", "aof_rewrite_scheduled")
+    wait_for(lambda: {*map(_info(server).get, fields)} == {"0"})
+    _call(server, "CONFIG", "SET", "appendonly", "no")
+
+
+class Original:
+    """A full node, and the checks for its copies."""
+
+    def __init__(self, server: ServerProcess) -> None:
+        self.server = server
+        _call(server, "JSON.SET", "k", "$", "1")
+        _call(server, "DEL", "k")
+        self._empty_bytes = server.rss_bytes()
+        _send(server, _requests())
+        self.digest = _call(server, "DEBUG", "DIGEST")
+
+    def check(self, copy: ServerProcess) -> None:
+        status = Path(f"/proc/{copy.pid}/status").read_text()
+        peak_bytes = int(status.partition("VmHWM:")[2].split()[0]) * 1024 - self._empty_bytes
+        print(f"{peak_bytes / _MB:.1f} MB for {_info(copy)['used_memory_human']}")
+        assert peak_bytes <= _ALLOWED_BYTES
+        assert _call(copy, "DEBUG", "DIGEST") == self.digest
+        assert _info(copy)["evicted_keys"] == "0"
+
+
+@pytest.fixture(scope="module")
+def original() -> Iterator[Original]:
+    with start_clustrio(*_COMPRESSING, *_NO_DELAY) as server:
+        yield Original(server)
+
+
+@pytest.mark.parametrize("way", ["RDB", "AOF", "commands"])
+def test_a_restarted_cache_keeps_all_keys(original: Original, way: str) -> None:
+    server = original.server
+    if way == "RDB":
+        _call(server, "SAVE")
+    else:
+        _call(server, "CONFIG", "SET", "aof-use-rdb-preamble", "yes" if way == "AOF" else "no")
+        _rewrite(server)
+    files = ("--dir", str(server.directory), "--appendonly", "no" if way == "RDB" else "yes")
+    with start_clustrio(*_COMPRESSING, "--maxmemory-policy", "allkeys-lru", *files) as copy:
+        wait_for(lambda: _info(copy)["loading"] == "0")
+        original.check(copy)
+    original.check(server)
+
+
+def test_a_blocking_reload_trains_without_the_event_loop(original: Original) -> None:
+    _call(original.server, "SAVE")
+    with start_clustrio(*_COMPRESSING) as copy:
+        shutil.copy(original.server.directory / "dump.rdb", copy.directory)
+        _call(copy, "DEBUG", "RELOAD", "NOSAVE")
+        original.check(copy)
+
+
+@pytest.mark.parametrize("way", ["disabled", "on-empty-db", "swapdb"])
+def test_a_new_replica_compresses_as_it_loads(original: Original, way: str) -> None:
+    with start_clustrio(*_COMPRESSING, "--repl-diskless-load", way) as copy:
+        _call(copy, "REPLICAOF", "127.0.0.1", original.server.port)
+        _wait_for_sync(original.server, copy)
+        original.check(copy)
+
+
+def test_a_replica_slows_down_a_fast_stream(original: Original) -> None:
+    with (
+        start_clustrio(*_NO_DELAY, "--repl-backlog-size", "100mb") as primary,
+        start_clustrio(*_COMPRESSING, "--replicaof", "127.0.0.1", str(primary.port)) as copy,
+    ):
+        _wait_for_sync(primary, copy)
+        # The replica misses the writes, and then receives them as fast as it can read.
+        _call(primary, "ACL", "SETUSER", "default", "-psync")
+        _call(primary, "CLIENT", "KILL", "TYPE", "replica")
+        _send(primary, _requests())
+        _call(primary, "ACL", "SETUSER", "default", "+psync")
+        _wait_for_sync(primary, copy)
+        original.check(copy)
+        assert (_info(primary)["sync_full"], _info(primary)["sync_partial_ok"]) == ("1", "1")
+
+
+@pytest.mark.redis_server
+def test_redis_reads_the_snapshot_and_replicates() -> None:
+    with start_clustrio(*_COMPRESSING, *_NO_DELAY) as primary, start_redis() as replica:
+        _send(primary, (each for each in islice(_requests(), 4000) if each[0] != "JSON.SET"))
+        wait_for(lambda: int(_info(primary)["compression_values"]) > 1000)
+        _call(replica, "REPLICAOF", "127.0.0.1", primary.port)
+        _wait_for_sync(primary, replica)
+        assert _call(replica, "DEBUG", "DIGEST") == _call(primary, "DEBUG", "DIGEST")
+        _call(primary, "SAVE")
+        command = ["redis-check-rdb", str(primary.directory / "dump.rdb")]
+        subprocess.run(command, check=True, capture_output=True)
+
+
+def _migrate(source: ServerProcess, target: ServerProcess) -> dict[bytes, Any]:
+    """Try to move the slot of the keys, and return the result of the job."""
+    target_id, slot = _call(target, "CLUSTER", "MYID"), key_slot(b"tag")
+    _call(source, "CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target_id)
+
+    def job() -> dict[bytes, Any]:
+        words = _call(source, "CLUSTER", "GETSLOTMIGRATIONS")[0].value
+        return {name.value: each.value for name, each in zip(words[::2], words[1::2], strict=True)}
+
+    wait_for(lambda: job()[b"state"] in (b"success", b"failed"))
+    return job()
+
+
+def test_a_slot_only_moves_to_a_target_that_compresses() -> None:
+    with ExitStack() as stack:
+        source, target = (
+            stack.enter_context(start_clustrio(*_COMPRESSING, *_CLUSTER)) for _ in range(2)
+        )
+        _call(source, "CLUSTER", "ADDSLOTSRANGE", 0, 16_383)
+        bus_port = _call(target, "CLUSTER", "NODES").split()[1].split(b"@")[1].split(b",")[0]
+        _call(source, "CLUSTER", "MEET", "127.0.0.1", target.port, bus_port)
+        for node in (source, target):
+            wait_for(lambda: b"cluster_state:ok" in _call(node, "CLUSTER", "INFO"))  # noqa: B023
+        wait_for(lambda: _call(target, "CLUSTER", "MYID") in _call(source, "CLUSTER", "NODES"))
+        original = Original(source)
+        _call(target, "CONFIG", "SET", "value-compression", "no")
+        assert b"OOM" in _migrate(source, target)[b"message"]
+        original.check(source)
+        wait_for(lambda: int(_info(target)["used_memory_dataset"]) < _MB)
+        _call(target, "CONFIG", "SET", "value-compression", "yes")
+        assert _migrate(source, target)[b"state"] == b"success"
+        original.check(target)
+
+
+def test_the_target_of_migrate_compresses_the_keys(original: Original) -> None:
+    keys = [f"{{tag}}{number}" for number in range(_KEY_COUNT // 2)]
+    with start_clustrio(*_COMPRESSING) as copy:
+        for database in range(2):
+            words = ("127.0.0.1", copy.port, "", database, 60_000, "COPY", "KEYS", *keys)
+            _send(original.server, iter([("SELECT", database), ("MIGRATE", *words)]))
+        original.check(copy)
