@@ -2,6 +2,7 @@
 
 import pytest
 
+from clustrio.node.data.compression import Compression
 from clustrio.node.formats.rdb import Dialect
 from clustrio.node.migration.jobs import JobState, Operation
 from clustrio.node.migration.valkey import commands_of, maybe_step
@@ -143,3 +144,26 @@ def test_a_source_that_hears_nothing_keeps_its_slots_with_a_greater_epoch() -> N
     assert state.myself.config_epoch > taken_with
     assert job.state is JobState.FAILED
     assert pair.a.call("GET", key(1)) == b"1"
+
+
+@pytest.mark.parametrize("source", ["Clustrio", "Valkey"])
+def test_the_target_slows_down_its_source_while_compression_is_behind(
+    source: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    pair, value = Pair(), "v" * 40_000
+    request: tuple[Word, ...]
+    if source == "Valkey":
+        begin(pair)
+        request, replies = ("SET", key(0), value), []
+    else:
+        pair.begin()
+        request, replies = ("CLUSTER", "SYNCSLOTS", "KEYS", key(0), "=", value), ["OK"]
+    assert pair.link.send(request) == replies
+    monkeypatch.setattr(Compression, "is_behind", True)
+    assert pair.link.send(request) == []
+    waits = [pair.link.session.wait]
+    pair.b.advance(100)
+    pair.b.tick()
+    waits.append(pair.link.session.wait)
+    assert [each is not None for each in waits] == [True, False]
+    assert state_of(pair) is JobState.RECEIVING

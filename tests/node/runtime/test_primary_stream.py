@@ -7,6 +7,7 @@ import pytest
 import trio
 import trio.testing
 
+from clustrio.node.data.compression import Compression
 from clustrio.node.data.digest import data_digest
 from clustrio.node.formats.rdb import RdbLayout, SnapshotFacts
 from clustrio.node.persistence.replay import ReplayError
@@ -241,3 +242,19 @@ def test_a_stream_may_be_cut_anywhere(seed: int, replica: Replica) -> None:
             rest = rest[size:]
         assert replica.machine.replication.offset == sent
     assert data_digest(replica.machine.keyspace) == data_digest(source.machine.keyspace)
+
+
+@pytest.mark.parametrize(("is_member", "expected_ms"), [(False, 400), (True, 100)])
+def test_compression_only_delays_a_durable_stream_by_a_part_of_the_timeout(
+    replica: Replica, monkeypatch: pytest.MonkeyPatch, is_member: bool, expected_ms: int
+) -> None:
+    applier, size_bytes = StreamApplier(replica.plane, replica.session), 32 * 1024
+    applier.apply(encode_command([b"SET", b"a", bytes(2000)]))
+    replica.node.call("CONFIG", "SET", "maxmemory", 1000, "cluster-node-timeout", 800)
+    assert applier.pause_ms(size_bytes) == 0
+    monkeypatch.setattr(Compression, "is_behind", True)
+    monkeypatch.setattr(type(replica.machine.replication), "is_member", is_member)
+    assert sum(applier.pause_ms(size_bytes) for _ in range(20)) == expected_ms
+    # After a short read, the member has caught up.
+    applier.pause_ms(100)
+    assert applier.pause_ms(size_bytes) > 0
