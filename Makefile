@@ -164,6 +164,7 @@ bench: install ## benchmark against redis-server (BENCH_ARGUMENTS='--quick')
 	$(if $(BENCH_ARGUMENTS),,$(BIN)/python -m clustrio.tools.dev.bench.cache)
 	$(if $(BENCH_ARGUMENTS),,$(BIN)/python -m clustrio.tools.dev.bench.durable)
 	$(if $(BENCH_ARGUMENTS),,$(BIN)/python -m clustrio.tools.dev.bench.limit)
+	$(if $(BENCH_ARGUMENTS),,$(BIN)/python -m clustrio.tools.dev.bench.capacity)
 
 docs: $(STAMP) ## build the documentation into build/site (the simulator needs npm)
 	@$(BIN)/python -m clustrio.tools.dev.docs build
@@ -181,6 +182,7 @@ lock: ## update the lock files after changing pyproject.toml (LOCK_ARGUMENTS=--u
 	@$(call LISTED,["project"]["optional-dependencies"]["release"]) | $(LOCK) $(LOCKS)/release.txt -
 	@$(LOCK) $(LOCKS)/langchain.txt --constraints $(LOCKS)/dev.txt --group langchain
 	@$(LOCK) $(LOCKS)/glide.txt --constraints $(LOCKS)/dev.txt --group glide
+	@$(LOCK) $(LOCKS)/capacity.txt --constraints $(LOCKS)/dev.txt --group capacity
 	@$(LOCK) $(LOCKS)/uv.txt --group uv
 
 release: install ## build wheels for all systems into dist/ and test them (needs Linux and gcc)

@@ -63,10 +63,14 @@ def require_program(name: str, package: str) -> None:
         raise StartError(f"no {name} on PATH (Debian: apt-get install {package})")
 
 
+def cache_directory() -> Path:
+    """Return the directory for downloads, which is outside the repository."""
+    return Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "clustrio"
+
+
 def installed_engines(package: str = "*") -> list[tuple[str, ...]]:
     """Return the servers installed by `clustrio.tests.support.engines`."""
-    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-    return [(str(path),) for path in cache.glob(f"clustrio/engines/{package}/bin/redis-server")]
+    return [(str(path),) for path in cache_directory().glob(f"engines/{package}/bin/redis-server")]
 
 
 def _generate(

@@ -1,0 +1,1 @@
+"""The capacity benchmark: keys per MB of memory, with and without value compression."""

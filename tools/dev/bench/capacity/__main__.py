@@ -1,0 +1,250 @@
+"""Compare how many keys fit in the same memory, with and without compression. Requires Linux.
+
+Each figure comes from a new server. Memory is what the process really uses, minus the baseline of
+the empty server. Redis and Valkey also get values that the client has compressed with zstd. The
+first run builds the sample sets, which needs APT and pip.
+"""
+
+import argparse
+import json
+import re
+import signal
+import subprocess
+import sys
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cache
+from pathlib import Path
+from statistics import geometric_mean
+from typing import Final
+
+from attrs import asdict, evolve, frozen
+
+from ....common.wire import CallError
+from ....local.server_process import CLUSTRIO, StartError
+from ..limit.trial import MB, Scale, Trial
+from ..measure import cache_directory, named_servers
+from ..report import progress, render
+from .fills import Fill, Keys, Waits, measure_fill, waits_while_enabling, waits_while_filling
+from .samples import SAMPLE_SETS, SampleSet, compressed_by_client, load, memorized_share
+
+_OFF, _ON = "clustrio", "clustrio, compression"
+_QUICK_SETS: Final = "^(packages|html|vectors)$"
+_LATENCY_SETS: Final = ("sessions", "packages", "html")
+Table = list[Sequence[str]]
+
+
+@frozen
+class Setup:
+    """A server, and where its values are compressed."""
+
+    name: str
+    command: Sequence[str]
+    is_server_compressing: bool = False
+    is_client_compressing: bool = False
+
+    def start(self, scale: Scale) -> Trial:
+        trial = Trial(self.command, scale)
+        if self.is_server_compressing:
+            trial.configure("value-compression", "yes")
+        return trial
+
+
+@frozen
+class Result:
+    """The measurements of one sample set."""
+
+    sample_set: SampleSet
+    value_bytes: int
+    memorized_share: float
+    fills: dict[str, Fill]
+    waits: dict[str, Waits]
+
+    def ratio(self, name: str) -> float:
+        """Return a setup's keys per MB, relative to Clustrio without compression."""
+        return self.fills[name].keys_per_mb / self.fills[_OFF].keys_per_mb
+
+
+def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
+    parser = argparse.ArgumentParser(
+        prog="python -m clustrio.tools.dev.bench.capacity", description=__doc__
+    )
+    add = parser.add_argument
+    add("--quick", action="store_true", help="three sets and 50 MB, without latency")
+    add("--only", metavar="PATTERN", help="only use the sets that match, such as 'html|^cit'")
+    add(
+        "--server",
+        action="append",
+        help="redis, valkey, clustrio or a command; may be repeated (default: these three)",
+    )
+    add("--maxmemory", type=int, metavar="MB", help="memory limit of each server (default: 200)")
+    add("--no-latency", action="store_true", help="skip the latency measurements")
+    add(
+        "--samples",
+        type=Path,
+        default=cache_directory() / "capacity",
+        metavar="DIRECTORY",
+        help="where the sample sets are cached (default: %(default)s)",
+    )
+    form = parser.add_mutually_exclusive_group()
+    form.add_argument("--json", action="store_true", help="print the results as JSON")
+    form.add_argument("--markdown", action="store_true", help="print Markdown tables")
+    return parser.parse_args(arguments)
+
+
+def _setups(servers: Mapping[str, Sequence[str]]) -> Iterator[Setup]:
+    for name, command in servers.items():
+        yield Setup(name, command)
+        if command == CLUSTRIO:
+            yield Setup(_ON, command, is_server_compressing=True)
+        else:
+            yield Setup(f"{name}, client zstd", command, is_client_compressing=True)
+
+
+def _measure(
+    sample_set: SampleSet, values: Sequence[bytes], setups: Sequence[Setup], scale: Scale
+) -> Result:
+    @cache
+    def keys(is_client_compressing: bool) -> Keys:
+        if is_client_compressing:
+            # Only strings can hold compressed bytes, so hashes and documents lose their type.
+            return Keys(evolve(sample_set, kind="string"), compressed_by_client(values))
+        return Keys(sample_set, values)
+
+    fills = {}
+    for setup in setups:
+        try:
+            with setup.start(scale) as trial:
+                fill = fills[setup.name] = measure_fill(trial, keys(setup.is_client_compressing))
+        except CallError as refusal:
+            if setup.command == CLUSTRIO or "unknown command" not in str(refusal):
+                raise
+            progress(f"    {setup.name} skipped: {str(refusal).partition(', with args')[0]}")
+        else:
+            progress(f"    {setup.name}: {fill.key_count:,} keys in {fill.memory_mb:.0f} MB")
+    value_bytes = sum(map(len, values)) // len(values)
+    return Result(sample_set, value_bytes, memorized_share(values), fills, {})
+
+
+def _measure_waits(keys: Keys, scale: Scale) -> dict[str, Waits]:
+    off, on = _setups({_OFF: CLUSTRIO})
+    waits = {}
+    for name, setup, measure in (
+        ("filling without compression", off, waits_while_filling),
+        ("filling with compression", on, waits_while_filling),
+        ("enabling compression", off, waits_while_enabling),
+    ):
+        with setup.start(scale) as trial:
+            waits[name] = measure(trial, keys)
+    return waits
+
+
+# --- tables ---------------------------------------------------------------------------------------
+
+
+def _capacity_table(results: Sequence[Result], names: Sequence[str]) -> Table:
+    table: Table = [("keys per MB", "value bytes", "memorized", *names)]
+    for result in results:
+        cells = dict.fromkeys(names, "-")
+        for name, fill in result.fills.items():
+            is_compared = _OFF in result.fills and name != _OFF
+            ratio = f" ({result.ratio(name):.2f})" if is_compared else ""
+            cells[name] = f"{fill.keys_per_mb:,.0f}{ratio}"
+        facts = (f"{result.value_bytes:,}", f"{result.memorized_share:.1%}")
+        table.append((result.sample_set.name, *facts, *cells.values()))
+    return table
+
+
+def _cost_table(results: Sequence[Result]) -> Table:
+    table: Table = [("CPU µs: off, on", "hot read", "cold read", "write")]
+    for result in results:
+        off, on = result.fills[_OFF], result.fills[_ON]
+        pairs = (
+            (off.hot_read_us, on.hot_read_us),
+            (off.cold_read_us, on.cold_read_us),
+            (off.write_us, on.write_us),
+        )
+        cells = [f"{before:.1f}, {after:.1f} ({after / before:.2f})" for before, after in pairs]
+        table.append((result.sample_set.name, *cells))
+    return table
+
+
+def _latency_table(results: Sequence[Result]) -> Table:
+    table: Table = [("GET latency", "during", "p99, ms", "longest, ms", "load average")]
+    for result in results:
+        for name, waits in result.waits.items():
+            figures = (f"{each:.1f}" for each in (waits.p99_ms, waits.longest_ms, waits.load))
+            table.append((result.sample_set.name, name, *figures))
+    return table
+
+
+def _goal_table(results: Sequence[Result], limit_mb: int) -> Table:
+    table: Table = [("with compression", "result", "goal", "verdict")]
+
+    def add(name: str, value: float, sign: str, goal: float) -> None:
+        is_met = value >= goal if sign == "≥" else value <= goal
+        table.append((name, f"{value:.3g}", f"{sign} {goal:g}", "met" if is_met else "missed"))
+
+    if gains := [each.ratio(_ON) for each in results if each.sample_set.is_compressible]:
+        add(f"keys per MB, geometric mean of {len(gains)} sets", geometric_mean(gains), "≥", 2.2)
+    for result in results:
+        if not result.sample_set.is_compressible:
+            add(f"keys per MB, {result.sample_set.name}", result.ratio(_ON), "≥", 0.95)
+    fills = [result.fills[_ON] for result in results]
+    verified = sum(fill.verified_count for fill in fills)
+    add(f"wrong values, of {verified:,}", sum(fill.wrong_count for fill in fills), "≤", 0)
+    add("highest peak, MB", max(fill.peak_mb for fill in fills), "≤", 1.15 * limit_mb + 16)
+    costs = [each.fills[_ON].hot_read_us / each.fills[_OFF].hot_read_us for each in results]
+    add("CPU per hot read, geometric mean", geometric_mean(costs), "≤", 1.2)
+    if waits := [each.p99_ms for result in results for each in result.waits.values()]:
+        add("highest p99 latency, ms", max(waits), "≤", 5)
+    return table
+
+
+def _tables(results: Sequence[Result], names: Sequence[str], limit_mb: int) -> list[Table]:
+    tables = [_capacity_table(results, names)]
+    if _ON in names:
+        tables += [_cost_table(results), _latency_table(results), _goal_table(results, limit_mb)]
+    return [table for table in tables if len(table) > 1]
+
+
+def main(arguments: Sequence[str] | None = None) -> int:
+    """Return 1 if a measurement fails or a value is wrong. Missed goals don't count."""
+    options = _parse(arguments)
+    pattern = options.only or (_QUICK_SETS if options.quick else "")
+    sample_sets = [each for each in SAMPLE_SETS if re.search(pattern, each.name)]
+    setups = [*_setups(named_servers(options.server or ("clustrio", "redis", "valkey")))]
+    if not sample_sets or not setups:
+        progress(f"nothing to measure: the sets are {', '.join(s.name for s in SAMPLE_SETS)}")
+        return 1
+    names = [setup.name for setup in setups]
+    has_latency = _ON in names and not (options.quick or options.no_latency)
+    limit_mb = options.maxmemory or (50 if options.quick else 200)
+    scale = Scale(limit_bytes=limit_mb * MB, seconds=limit_mb / 200)
+    results: list[Result] = []
+    has_failed = False
+    try:
+        for number, sample_set in enumerate(sample_sets, 1):
+            progress(f"{number}/{len(sample_sets)} {sample_set.name}")
+            values = load(options.samples, sample_set)
+            results.append(_measure(sample_set, values, setups, scale))
+            if has_latency and sample_set.name in _LATENCY_SETS:
+                results[-1].waits.update(_measure_waits(Keys(sample_set, values), scale))
+    except (
+        *(StartError, CallError, OSError, EOFError),
+        *(subprocess.CalledProcessError, KeyboardInterrupt),
+    ) as failure:
+        progress(str(failure) or "interrupted")
+        has_failed = True
+    if options.json:
+        print(json.dumps([*map(asdict, results)], indent=2))
+    elif results:
+        tables = _tables(results, names, limit_mb)
+        print("\n\n".join(render(table, is_markdown=options.markdown) for table in tables))
+    is_wrong = any(fill.wrong_count for result in results for fill in result.fills.values())
+    return int(has_failed or is_wrong)
+
+
+if __name__ == "__main__":
+    # Stop the servers on SIGTERM, too.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    sys.exit(main())

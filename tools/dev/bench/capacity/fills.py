@@ -1,0 +1,245 @@
+"""Fill a server with a sample set, verify the values, and measure memory, CPU time and latency."""
+
+import json
+import os
+import re
+import time
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import closing
+from itertools import count
+from random import Random
+from typing import Final
+
+from attrs import frozen
+
+from ....common.wire import Argument, Caller, CallError, Reply, encode
+from ....local.server_process import CLUSTRIO
+from ..limit.loads import PATIENCE_S
+from ..limit.trial import MB, Trial, peak_of, wait_until
+from ..limit.waits import waits_during
+from .samples import SampleSet
+
+#: A key ends with the number of the pass over its set, and the position of its value in the set.
+_PASS_PLACEHOLDER: Final = b"#@#"
+_PASSES_MAX: Final = 16**3
+_BATCH_BYTES: Final = 32_768
+_BATCHES_IN_FLIGHT: Final = 4
+#: A fill ends when this share of the written keys has been evicted.
+_EVICTED_SHARE: Final = 0.2
+_VERIFIED_KEYS: Final = 20_000
+_HOT_KEYS: Final = 200
+_PIPELINE: Final = 32
+_READ_COMMANDS: Final = {"string": "GET", "hash": "HGETALL", "document": "JSON.GET"}
+
+
+class Keys:
+    """An endless series of keys, whose values repeat when the set is exhausted.
+
+    The requests are encoded once, so that the client needs far less CPU time than the server.
+    """
+
+    def __init__(self, sample_set: SampleSet, values: Sequence[bytes]) -> None:
+        self._kind, self._prefix = sample_set.kind, sample_set.prefix.encode()
+        self._values = values
+        self.read_command = _READ_COMMANDS[sample_set.kind]
+        per_batch = max(1, _BATCH_BYTES * len(values) // sum(map(len, values)))
+        #: The number of requests in each batch, and the bytes around its pass numbers.
+        self._batches: list[tuple[int, list[bytes]]] = []
+        for start in range(0, len(values), per_batch):
+            parts = [b""]
+            for position in range(start, min(start + per_batch, len(values))):
+                head, tail = encode(self._write_request(position)).split(_PASS_PLACEHOLDER, 1)
+                parts[-1:] = parts[-1] + head, tail
+            self._batches.append((len(parts) - 1, parts))
+
+    def _write_request(self, position: int) -> Sequence[Argument]:
+        key, value = (
+            b"%s%s%05x" % (self._prefix, _PASS_PLACEHOLDER, position),
+            self._values[position],
+        )
+        if self._kind == "hash":
+            return "HSET", key, *(each for pair in json.loads(value).items() for each in pair)
+        if self._kind == "document":
+            return "JSON.SET", key, "$", value
+        return "SET", key, value, "EX", 86_400
+
+    def batches(self) -> Iterator[tuple[int, bytes]]:
+        """Yield encoded writes of new keys, each with its number of requests."""
+        for number in count():
+            if number == _PASSES_MAX:
+                raise CallError("the sample set is too small for this memory limit")
+            for request_count, parts in self._batches:
+                yield request_count, (b"%03x" % number).join(parts)
+
+    def key(self, number: int) -> bytes:
+        return self._prefix + b"%03x%05x" % divmod(number, len(self._values))
+
+    def is_correct(self, number: int, reply: Reply) -> bool:
+        """Return whether the reply to `read_command` is the value that was written."""
+        value = self._values[number % len(self._values)]
+        if self._kind == "hash" and isinstance(reply, list):
+            fields = {name.encode(): each.encode() for name, each in json.loads(value).items()}
+            return dict(zip(reply[::2], reply[1::2], strict=True)) == fields
+        if self._kind == "document" and isinstance(reply, bytes):
+            return bool(json.loads(reply) == json.loads(value))
+        return reply == value
+
+
+class _Client:
+    """Writes the keys in order, and reads them back."""
+
+    def __init__(self, trial: Trial, keys: Keys) -> None:
+        self._trial, self._keys, self._batches = trial, keys, keys.batches()
+        self._caller = trial.enter_context(closing(Caller(trial.server.port, PATIENCE_S)))
+        # Redis and Valkey refuse a few writes with OOM, even if they may evict any key.
+        self._error = re.compile(rb"-(.*)" if trial.command == CLUSTRIO else rb"-(ERR.*)")
+        self.written_count = 0
+        #: The numbers of the keys that were read with a wrong value.
+        self.wrong: set[int] = set()
+
+    def write_until(self, is_done: Callable[[], bool], in_flight: int = _BATCHES_IN_FLIGHT) -> None:
+        """Write new keys, and check the condition after each 1% of the memory limit."""
+        while not is_done():
+            pending = 0
+            for _ in range(self._trial.scale.limit_bytes // 100 // _BATCH_BYTES + 1):
+                request_count, batch = next(self._batches)
+                self._caller.socket.sendall(batch)
+                self.written_count += request_count
+                pending = self._skip_replies(
+                    pending + request_count, (in_flight - 1) * request_count
+                )
+            self._skip_replies(pending, 0)
+
+    def _skip_replies(self, pending: int, pending_max: int) -> int:
+        """Read one-line replies without parsing them. Return how many are still pending."""
+        while pending > pending_max:
+            replies = self._caller.receive()
+            if error := self._error.search(replies):
+                raise CallError(error[1].decode().strip())
+            pending -= replies.count(b"\n")
+        return pending
+
+    def existing_sample(self, size: int) -> list[int]:
+        """Choose random keys, and return those that haven't been evicted."""
+        numbers = Random(1).sample(range(self.written_count), size)
+        replies = self._call_all([("EXISTS", self._keys.key(number)) for number in numbers], 1000)
+        return [number for number, exists in zip(numbers, replies, strict=True) if exists]
+
+    def read(self, numbers: Sequence[int]) -> float:
+        """Read and verify keys. Return the server's CPU time per read in microseconds."""
+        requests = [(self._keys.read_command, self._keys.key(number)) for number in numbers]
+        before_s = self._trial.server.cpu_seconds()
+        replies = self._call_all(requests, _PIPELINE)
+        used_s = self._trial.server.cpu_seconds() - before_s
+        for number, reply in dict(zip(numbers, replies, strict=True)).items():
+            # The server may have evicted the key in the meantime.
+            if reply not in (None, []) and not self._keys.is_correct(number, reply):
+                self.wrong.add(number)
+        return used_s / len(numbers) * 1e6
+
+    def _call_all(self, requests: Sequence[Sequence[Argument]], depth: int) -> list[Reply]:
+        replies: list[Reply] = []
+        for start in range(0, len(requests), depth):
+            pipeline = requests[start : start + depth]
+            self._caller.send(*pipeline)
+            replies += [self._caller.read() for _ in pipeline]
+        return replies
+
+
+@frozen
+class Fill:
+    """The state of a full server. Memory excludes the baseline of the empty server."""
+
+    key_count: int
+    memory_mb: float
+    peak_mb: float
+    #: The number of values that were read back, and how many of those were wrong.
+    verified_count: int
+    wrong_count: int
+    #: The server's CPU time per request. Each of the measured writes causes evictions.
+    write_us: float
+    cold_read_us: float
+    hot_read_us: float
+
+    @property
+    def keys_per_mb(self) -> float:
+        return self.key_count / self.memory_mb
+
+
+def measure_fill(trial: Trial, keys: Keys) -> Fill:
+    """Write new keys until a fifth of them have been evicted, then read a random sample."""
+    trial.configure("maxmemory", trial.scale.limit_bytes)
+    client = _Client(trial, keys)
+    client.write_until(lambda: trial.key_count() < 0.95 * client.written_count)
+    before_s, before_count = trial.server.cpu_seconds(), client.written_count
+    client.write_until(lambda: trial.key_count() < (1 - _EVICTED_SHARE) * client.written_count)
+    write_s = (trial.server.cpu_seconds() - before_s) / max(1, client.written_count - before_count)
+    # Let background work, such as defragmentation, catch up.
+    time.sleep(trial.scale.seconds)
+    key_count, memory_bytes = trial.key_count(), trial.grown_bytes()
+
+    sample_size = min(key_count, _VERIFIED_KEYS)
+    cold = client.existing_sample(sample_size)
+    if abs(len(cold) / sample_size - key_count / client.written_count) > 0.05:
+        raise CallError(f"{len(cold)} of {sample_size} keys exist, which contradicts DBSIZE")
+    cold_us = client.read(cold)
+    # The first run warms the keys up, and the fastest run is the least affected by noise.
+    hot_us = min(client.read(cold[:_HOT_KEYS] * times) for times in (60, 20, 20, 20))
+    return Fill(
+        key_count=key_count,
+        memory_mb=memory_bytes / MB,
+        peak_mb=(peak_of(trial.server.pid) - trial.empty_bytes) / MB,
+        verified_count=len(cold),
+        wrong_count=len(client.wrong),
+        write_us=write_s * 1e6,
+        cold_read_us=cold_us,
+        hot_read_us=hot_us,
+    )
+
+
+@frozen
+class Waits:
+    """Another client's GET latency."""
+
+    p99_ms: float
+    longest_ms: float
+    #: The machine's load average, since a busy machine adds latency of its own.
+    load: float
+
+
+def _waits(trial: Trial, action: Callable[[], object]) -> Waits:
+    p99_ms, longest_ms = waits_during(trial.server.port, action)
+    return Waits(p99_ms, longest_ms, os.getloadavg()[0])
+
+
+def waits_while_filling(trial: Trial, keys: Keys) -> Waits:
+    """Measure latency while one client fills the server, until it evicts keys."""
+    trial.configure("maxmemory", trial.scale.limit_bytes)
+    client = _Client(trial, keys)
+
+    def is_full() -> bool:
+        return trial.key_count() < 0.98 * client.written_count
+
+    return _waits(trial, lambda: client.write_until(is_full, in_flight=1))
+
+
+def waits_while_enabling(trial: Trial, keys: Keys) -> Waits:
+    """Measure latency while a nearly full node trains a dictionary and compresses all values."""
+    history: list[int] = []
+
+    def used_bytes() -> int:
+        return int(trial.info("memory")["used_memory"])
+
+    def has_finished() -> bool:
+        time.sleep(0.2)
+        history.append(used_bytes())
+        return len(history) > 1 and history[-2] <= history[-1] < 0.98 * history[0]
+
+    def enable() -> None:
+        history.append(used_bytes())
+        trial.configure("value-compression", "yes")
+        wait_until(has_finished)
+
+    trial.configure("maxmemory", trial.scale.limit_bytes)
+    _Client(trial, keys).write_until(lambda: used_bytes() > 0.9 * trial.scale.limit_bytes)
+    return _waits(trial, enable)
