@@ -30,6 +30,8 @@ from .samples import SAMPLE_SETS, SampleSet, compressed_by_client, load, memoriz
 _OFF, _ON = "clustrio", "clustrio, compression"
 _QUICK_SETS: Final = "^(packages|html|vectors)$"
 _LATENCY_SETS: Final = ("sessions", "packages", "html")
+#: This row shows how much latency the writes and the machine cause by themselves.
+_LATENCY_BASELINE: Final = "filling without compression"
 Table = list[Sequence[str]]
 
 
@@ -129,7 +131,7 @@ def _measure_waits(keys: Keys, scale: Scale) -> dict[str, Waits]:
     off, on = _setups({_OFF: CLUSTRIO})
     waits = {}
     for name, setup, measure in (
-        ("filling without compression", off, waits_while_filling),
+        (_LATENCY_BASELINE, off, waits_while_filling),
         ("filling with compression", on, waits_while_filling),
         ("enabling compression", off, waits_while_enabling),
     ):
@@ -195,8 +197,9 @@ def _goal_table(results: Sequence[Result], limit_mb: int) -> Table:
     add("highest peak, MB", max(fill.peak_mb for fill in fills), "≤", 1.15 * limit_mb + 16)
     costs = [each.fills[_ON].hot_read_us / each.fills[_OFF].hot_read_us for each in results]
     add("CPU per hot read, geometric mean", geometric_mean(costs), "≤", 1.2)
-    if waits := [each.p99_ms for result in results for each in result.waits.values()]:
-        add("highest p99 latency, ms", max(waits), "≤", 5)
+    waits = [each for result in results for each in result.waits.items()]
+    if latencies := [each.p99_ms for name, each in waits if name != _LATENCY_BASELINE]:
+        add("highest p99 latency, ms", max(latencies), "≤", 5)
     return table
 
 
