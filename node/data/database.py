@@ -212,8 +212,10 @@ class Database(Store):
 
     def memory_of(self, key: bytes, value: Value, samples: int = SAMPLES) -> int:
         """Estimate the size of a key and its unpacked value from `samples` elements."""
-        collection = 0 if type(value) is bytes else value_size(value, samples)
-        return self.entry_bytes(key) + collection
+        if type(value) is bytes:
+            return self.entry_bytes(key)
+        saved_bytes = 0 if self.codec is None else self.saved_bytes(key)
+        return self.entry_bytes(key) + value_size(value, samples) - saved_bytes
 
     def exists(self, key: bytes) -> bool:
         """Return whether `key` exists and hasn't expired."""

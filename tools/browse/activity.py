@@ -22,6 +22,7 @@ from ..admin.scanning import Leaders
 from ..admin.screen import Json
 from ..common.wire import Reply
 from ..observe.miss_ratio import combined, maybe_curve
+from .compression import actual_saving
 from .names import parts_of, shown
 from .nodes import CLIENT_NAME, Node, Nodes, from_each, word_of
 
@@ -114,6 +115,7 @@ class Activity:
             "hot": hot,
             "slow": slow,
             "misses": _misses(samples, requests["#evicted"] if rates else None),
+            "compression": actual_saving(samples),
             "plan": plan,
             "notes": notes,
         }

@@ -26,6 +26,7 @@ from ..admin.screen import Json, Report, Screen, count, size
 from ..common.parsing import Parser
 from ..common.web import DATA_PATH, WebPort, json_body, open_if_seen, page_file
 from ..observe.plans import shape_text
+from .compression import CompressionEstimate
 from .keys import search
 from .names import bytes_of
 from .values import read_key
@@ -36,6 +37,14 @@ _REDIS_PORT: Final = 6379
 _RATE_S: Final = 0.6
 #: Key names are truncated to this length in the overview, but not with --find or --json.
 _NAME_CHARS_MAX: Final = 100
+_LABELS: Final = {
+    "saved": "saved",
+    "compressed": "compressed values",
+    "keys": "key names and overhead",
+    "too_short": "values under 64 bytes",
+    "incompressible": "incompressible values",
+    "not_inline": "large values and other types",
+}
 
 
 class BrowsePort(WebPort):
@@ -86,6 +95,11 @@ def make_parser() -> argparse.ArgumentParser:
     choice("--print", action="store_true", help="print the overview")
     choice("--show", metavar="KEY", help="print a key's metadata and the first part of its value")
     choice("--find", metavar="PATTERN", help='print keys that match a pattern, such as "user:*"')
+    choice(
+        "--compression",
+        action="store_true",
+        help="print how much memory value-compression saves, or estimate it from 3 MB of values",
+    )
     add_connection(parser)
     add_output(parser)
     parser.set_defaults(connect_timeout=PATIENCE_S)
@@ -132,6 +146,9 @@ def run(options: argparse.Namespace, screen: Screen) -> Report:
         if options.find is not None:
             found = search(view.nodes, options.find, None)
             lines = _search_lines(found)
+        elif options.compression:
+            found = _compression(view, screen)
+            lines = _compression_lines(found)
         elif options.print or options.json:
             found = _overview(view, screen)
             lines = _overview_lines(found)
@@ -172,6 +189,45 @@ def _overview(view: DataView, screen: Screen) -> dict[str, Json]:
     return {**activity, "memory": memory, "notes": list(dict.fromkeys(notes[0] + notes[1]))}
 
 
+def _compression(view: DataView, screen: Screen) -> dict[str, Json]:
+    """Return the actual saving, and an estimate unless values are already compressed."""
+    activity: Any = view.activity.now()
+    actual = activity["compression"]
+    if actual and actual["values"]:
+        return {"actual": actual, "estimate": None, "notes": activity["notes"]}
+    estimate = CompressionEstimate(view.sample)
+    while (found := estimate.step(1))["is_growing"]:
+        screen.waiting(f"{found['read_keys']} values read")
+    screen.waiting("")
+    return {"actual": actual, "estimate": found, "notes": found["notes"]}
+
+
+def _saving_line(actual: Mapping[str, Any]) -> str:
+    return (
+        f"compression: saves {size(actual['saved_bytes'])} in {count(actual['values'], 'value')}; "
+        f"the same memory holds {actual['ratio']:.1f} times as many keys"
+    )
+
+
+def _compression_lines(found: Mapping[str, Any]) -> Iterator[str]:
+    if (estimate := found["estimate"]) is None:
+        yield _saving_line(found["actual"])
+    else:
+        plain_bytes = estimate["plain_bytes"]
+        yield (
+            f"compression: would fit {estimate['ratio']:.1f} times as many keys, "
+            f"estimated from {count(estimate['read_keys'], 'value')}"
+        )
+        if found["actual"] is None:
+            yield f"{size(estimate['current_bytes']):>15}  on this server"
+        yield f"{size(plain_bytes):>15}  in Clustrio without compression"
+        yield f"{size(estimate['compressed_bytes']):>15}  in Clustrio with compression"
+        for name, part_bytes in estimate["parts"].items():
+            if part_bytes:
+                yield f"{part_bytes / plain_bytes:>6.0%} {size(part_bytes):>8}  {_LABELS[name]}"
+    yield from found["notes"]
+
+
 def _search_lines(found: Mapping[str, Any]) -> Iterator[str]:
     for each in found["keys"]:
         yield f"{size(each['bytes'] or 0):>8}  {each['type']:<9}  {each['key']}"
@@ -209,6 +265,8 @@ def _overview_lines(found: Mapping[str, Any]) -> Iterator[str]:
     for multiple, ratio in misses["curve"] or ():
         mark = "  now" if multiple == 1 else ""
         yield f"{ratio:>6.1%} {size(multiple * misses['curve_bytes']):>8}{mark}"
+    if found["compression"] and found["compression"]["values"]:
+        yield _saving_line(found["compression"])
     if plan := found["plan"]:
         yield f"shape: {shape_text(plan)}; {plan['state']}: {plan['reason']}"
         yield from (f"  warning: {text}" for text in plan["warnings"])

@@ -53,7 +53,7 @@ _LIFETIMES_MS: Final = (3_600_000, 86_400_000, 2**63)
 _USES: Final = {"reads": (0, 1, 14), "frequency": (5, 10, 50), "idle_s": (60, 3600, 86_399)}
 
 #: A sampled key, and the number of keys that it represents.
-_Weighted = tuple[Measured, float]
+Weighted = tuple[Measured, float]
 
 
 @define
@@ -99,7 +99,7 @@ class _Part:
         self.seen.update((each.key, each) for each in measure(node, new, self.usage))
         self.is_complete = is_last
 
-    def weighted(self) -> list[_Weighted]:
+    def weighted(self) -> list[Weighted]:
         if self.is_complete:
             return [(each, 1) for each in self.seen.values()]
         mean = sum(each.size or 0 for each in self.seen.values()) / max(1, len(self.seen))
@@ -129,7 +129,7 @@ class MemorySample:
         self._parts: dict[Node, _Part] = {}
         self._target = BUDGET_KEYS
         self._began_s = time.monotonic()
-        self._groups: dict[str, list[_Weighted]] = {}
+        self._groups: dict[str, list[Weighted]] = {}
         self.usage = usage_under("")
 
     def restart(self) -> None:
@@ -177,7 +177,7 @@ class MemorySample:
         parts = list(self._parts.values())
         self.usage = parts[0].usage if parts else self.usage
         keys = [pair for part in parts for pair in part.weighted()]
-        groups = defaultdict[str, list[_Weighted]](list)
+        groups = defaultdict[str, list[Weighted]](list)
         patterns = patterns_of([parts_of(each.key) for each, _ in keys])
         for pattern, pair in zip(patterns, keys, strict=True):
             groups[pattern].append(pair)
@@ -219,7 +219,7 @@ class MemorySample:
             "notes": notes,
         }
 
-    def _summary(self, pattern: str, keys: Sequence[_Weighted], total: int) -> dict[str, Json]:
+    def _summary(self, pattern: str, keys: Sequence[Weighted], total: int) -> dict[str, Json]:
         size = _bytes(keys)
         unused = [pair for pair in keys if pair[0].use is not None]
         unused = [pair for pair in unused if pair[0].use in self.usage.unused]
@@ -245,6 +245,10 @@ class MemorySample:
             "unused_bytes": _bytes(unused),
         }
 
+    def weighted(self) -> list[Weighted]:
+        """Return the keys on which the most recent estimate is based."""
+        return [pair for group in self._groups.values() for pair in group]
+
     def neighbours(self, key: bytes) -> dict[str, Json]:
         """Return the pattern that matches a key and its sampled keys, or {} if none matches."""
         groups = self._groups
@@ -256,10 +260,9 @@ class MemorySample:
 
     def details(self, pattern: str) -> dict[str, Json]:
         """Return a pattern's sampled keys, and histograms of their sizes, TTLs, usage and nodes."""
-        groups = self._groups
-        keys = groups.get(pattern)
+        keys = self._groups.get(pattern)
         if keys is None:
-            every = {pair[0].key: pair for group in groups.values() for pair in group}
+            every = {pair[0].key: pair for pair in self.weighted()}
             keys = [every[key] for key in matching(pattern, every)]
         sizes = sorted(each.size or 0 for each, _ in keys)
         typical = sizes[len(sizes) // 2] if sizes else 0
@@ -283,12 +286,12 @@ class MemorySample:
         }
 
 
-def _bytes(keys: Iterable[_Weighted]) -> int:
+def _bytes(keys: Iterable[Weighted]) -> int:
     return round(sum((each.size or 0) * weight for each, weight in keys))
 
 
 def _shares(
-    keys: Sequence[_Weighted], bounds: Sequence[int], value_of: Callable[[Measured], float | None]
+    keys: Sequence[Weighted], bounds: Sequence[int], value_of: Callable[[Measured], float | None]
 ) -> list[float]:
     """Return the share of keys in each histogram bucket, plus a final overflow bucket."""
     sums = [0.0] * (len(bounds) + 1)

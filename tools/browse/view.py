@@ -16,6 +16,7 @@ from ..admin.failures import AdminError
 from ..admin.screen import Json
 from ..common.web import json_response
 from .activity import Activity
+from .compression import CompressionEstimate
 from .console import Console, LockedError, command_list
 from .deletion import Deletion
 from .keys import search
@@ -61,6 +62,7 @@ class DataView:
         self._console = Console(nodes, self._is_unlocked)
         #: The most recent preview of a deletion.
         self._deletion: Deletion | None = None
+        self._estimate: CompressionEstimate | None = None
 
     def close(self) -> None:
         self.nodes.close()
@@ -93,6 +95,11 @@ class DataView:
                 if body.get("more"):
                     self.sample.extend()
                 return self.sample.overview(_STEP_S, self.activity.notable_keys)
+            case "compression", _:
+                estimate = self._estimate
+                if estimate is None or body.get("again"):
+                    self._estimate = estimate = CompressionEstimate(self.sample)
+                return estimate.step(_STEP_S)
             case "pattern", {"pattern": str(pattern)}:
                 return self.sample.details(pattern)
             case "neighbours", {"key": str(key)}:

@@ -1,5 +1,6 @@
-// The sidebar: hot keys, slow commands and the miss ratio curve.
+// The sidebar: hot keys, slow commands, the miss ratio curve and compression.
 
+import { showCompression } from './compression.js';
 import { $, bar, dress, h, href, name, svg, update } from './dom.js';
 import { colour, dot, isCluster, known, nodeName } from './server.js';
 import { capital, many, number, percent, rounded, short, size } from './words.js';
@@ -90,4 +91,5 @@ export function showSide() {
   showHot(known.activity.hot);
   showSlow(known.activity.slow);
   showMisses();
+  showCompression();
 }

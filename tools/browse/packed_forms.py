@@ -1,0 +1,113 @@
+"""Read a value from any server, and convert it to the form in which Clustrio would store it.
+
+Only values that are stored inline, in their key's entry, can be compressed. The layouts and limits
+here approximate those of the compiled core (`node/core/types`) with its default configuration.
+"""
+
+import struct
+import zlib
+from collections.abc import Sequence
+from itertools import accumulate
+from typing import Final
+
+from ...node.client.channel import Command
+from ...node.core.store.dictionaries import VALUE_MAX_BYTES
+from ..common.wire import Reply
+from .keys import Measured
+
+#: A key that uses more memory than this can't be stored inline, so its value isn't read. The
+#: margins allow for servers whose encodings are less compact.
+_MEMORY_MAX_BYTES: Final = {
+    "string": 2 * VALUE_MAX_BYTES,
+    "ReJSON-RL": 4 * VALUE_MAX_BYTES,
+    **dict.fromkeys(("hash", "set", "zset", "list"), 32_000),
+}
+#: The limits of the listpack encoding. Beyond them, a hash or set is only packed if it has few
+#: members, and a sorted set never is.
+_MEMBERS_MAX: Final = 128
+_MEMBER_MAX_BYTES: Final = 64
+_FEW_MEMBERS: Final = 16
+_TEXT_MAX_BYTES: Final = 1024
+_RECORDS_MAX_BYTES: Final = 4096
+_LIST_MAX_BYTES: Final = 1024
+_INTEGERS_MAX: Final = 512
+#: A longer text needs two more bytes for its length.
+_WIDE: Final = 240
+
+
+def may_be_inline(key: Measured) -> bool:
+    """Return whether a key's type and size make it worth reading its value."""
+    return key.size is not None and key.size <= _MEMORY_MAX_BYTES.get(key.type, -1)
+
+
+def reading(key: Measured) -> Command:
+    """Return a command that reads enough of a value for `inline_form`."""
+    match key.type:
+        case "string":
+            return ("GETRANGE", key.key, 0, VALUE_MAX_BYTES)
+        case "hash":
+            return ("HSCAN", key.key, 0, "COUNT", _MEMBERS_MAX)
+        case "set":
+            return ("SSCAN", key.key, 0, "COUNT", _INTEGERS_MAX)
+        case "zset":
+            return ("ZRANGE", key.key, 0, _MEMBERS_MAX, "WITHSCORES")
+        case "list":
+            return ("LRANGE", key.key, 0, _LIST_MAX_BYTES // 2)
+    return ("JSON.GET", key.key)
+
+
+def inline_form(type_name: str, reply: Reply) -> bytes | None:
+    """Return the stored form of a value, or None if it is too large to be stored inline.
+
+    Raise ValueError if the reply isn't a value of this type, for example because the key is gone.
+    """
+    match type_name, reply:
+        case "string" | "ReJSON-RL", bytes(text) if text:
+            return text if len(text) <= VALUE_MAX_BYTES else None
+        case "hash" | "set", [cursor, [_, *_] as items]:
+            return _members(_texts(items), type_name == "hash") if cursor == b"0" else None
+        case "zset", [_, *_] as items:
+            return _scored(_texts(items))
+        case "list", [_, *_] as items:
+            form = b"".join(map(_record, _texts(items)))
+            return bytes(2) + form if len(form) <= _LIST_MAX_BYTES else None
+    raise ValueError(f"the reply isn't a {type_name}")
+
+
+def _texts(items: Sequence[Reply]) -> list[bytes]:
+    texts = [each for each in items if isinstance(each, bytes)]
+    if len(texts) < len(items):
+        raise ValueError("the reply isn't a list of strings")
+    return texts
+
+
+def _record(text: bytes) -> bytes:
+    size = len(text)
+    return (bytes([size]) if size < _WIDE else struct.pack("<BH", _WIDE, size & 0xFFFF)) + text
+
+
+def _members(texts: Sequence[bytes], has_values: bool) -> bytes | None:
+    count, longest = len(texts) // (1 + has_values), max(map(len, texts))
+    if (
+        not has_values
+        and longest < 19
+        and count <= _INTEGERS_MAX
+        and all(map(bytes.isdigit, texts))
+    ):
+        numbers = sorted(map(int, texts))
+        width = next(each for each in (2, 4, 8) if numbers[-1].bit_length() < 8 * each)
+        return bytes(2) + b"".join(each.to_bytes(width, "little") for each in numbers)
+    count_max = _MEMBERS_MAX if longest <= _MEMBER_MAX_BYTES else _FEW_MEMBERS
+    form = b"".join(map(_record, texts))
+    fits = count <= count_max and longest <= _TEXT_MAX_BYTES and len(form) <= _RECORDS_MAX_BYTES
+    return bytes([1, count]) + form if fits else None
+
+
+def _scored(texts: Sequence[bytes]) -> bytes | None:
+    members, scores = texts[::2], [float(each) for each in texts[1::2]]
+    count = len(members)
+    if count != len(scores) or count > _MEMBERS_MAX or max(map(len, members)) > _MEMBER_MAX_BYTES:
+        return None
+    tags = bytes(zlib.crc32(each) & 255 for each in members)
+    numbers = struct.pack(f"<{count}H{count}d", *accumulate(map(len, members)), *scores)
+    return bytes([count, count]) + tags + numbers + b"".join(members)
