@@ -92,15 +92,18 @@ class _Job:
     node loads its data before the loop has started.
     """
 
-    def __init__(self, samples: list[bytes]) -> None:
-        self._samples = samples
+    def __init__(self, samples: list[bytes], timer: Callable[[], int]) -> None:
+        self._samples, self._timer = samples, timer
+        self.spent_ns = 0
         self.content: bytes | None = None
         self.is_done = False
 
     def run(self) -> None:
         """Train a dictionary, and free the samples."""
+        started_ns = self._timer()
         try:
             self.content = train(self._samples) or self.content
+            self.spent_ns = self._timer() - started_ns
         finally:
             self._samples, self.is_done = [], True
 
@@ -129,13 +132,13 @@ class Compression:
         warn: Callable[[str], None],
     ) -> None:
         self._own_keyspace = self._keyspace = keyspace
-        self._defrag, self._warn = defrag, warn
+        self._defrag, self._timer, self._warn = defrag, timer, warn
         self.codec: Final = Codec(timer)
         #: A server replaces this, so that training doesn't block its clients.
         self.run_job: RunJob = _run_at_once
         #: Called when `is_behind`, `used_bytes` or the size of the data may have changed.
         self.on_progress: Callable[[], None] = do_nothing
-        self.training_count = self.round_count = 0
+        self.training_count = self.training_ns = self.round_count = 0
         self._maxmemory_bytes = 0
         #: `maxmemory`, or 0 while compression is disabled.
         self._limit_bytes = 0
@@ -230,7 +233,7 @@ class Compression:
     def reset_counts(self) -> None:
         """Reset the statistics, for CONFIG RESETSTAT."""
         codec = self.codec
-        self.training_count = self.round_count = 0
+        self.training_count = self.training_ns = self.round_count = 0
         codec.compressions = codec.expansions = codec.thaws = 0
         codec.compressing_ns = codec.expanding_ns = 0
 
@@ -446,11 +449,12 @@ class Compression:
         samples, memory_bytes = yield from self._sample()
         tests = samples[::_TESTED_PART]
         del samples[::_TESTED_PART]
-        job = self._job = _Job(samples)
+        job = self._job = _Job(samples, self._timer)
         del samples
         self._start(job)
         yield  # The training isn't resumed until the job is done.
         self.training_count += 1
+        self.training_ns += job.spent_ns
         sizes = []
         for content in (self._content, job.content):
             dictionary = None if content is None else Dictionary(content)

@@ -34,7 +34,7 @@ _GAUGES: Final[Mapping[str, tuple[str, str]]] = {
     "mem_fragmentation_ratio": ("mem_fragmentation_ratio", "Ratio of resident to used memory"),
     "mem_unaccounted": ("mem_unaccounted_bytes", "Resident memory missing from used_memory"),
     "mem_clients_normal": ("mem_clients_normal", "Memory in use for client buffers"),
-    "mem_compression": ("mem_compression_bytes", "Memory in use for compression dictionaries"),
+    "mem_compression": ("mem_compression_bytes", "Memory for compression dictionaries and samples"),
     "compression_enabled": ("compression_enabled", "Whether value compression is enabled"),
     "compression_values": ("compression_values", "Values that are stored compressed"),
     "compression_saved_bytes": ("compression_saved_bytes", "Memory saved by compressing values"),
@@ -98,6 +98,9 @@ _COUNTERS: Final[Mapping[str, tuple[str, str]]] = {
     "compression_trainings": ("compression_trainings_total", "Dictionaries trained"),
     "compression_compressions": ("compression_compressions_total", "Attempts to compress a value"),
     "compression_expansions": ("compression_expansions_total", "Compressed values expanded"),
+    "compression_rounds": ("compression_rounds_total", "Passes over all keys to compress values"),
+    "compression_thaws": ("compression_thaws_total", "Hot values stored uncompressed again"),
+    "compression_train_seconds": ("compression_train_seconds_total", "Time spent on training"),
     "compression_compress_seconds": (
         "compression_compress_seconds_total",
         "Time spent compressing values",

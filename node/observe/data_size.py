@@ -31,7 +31,7 @@ class MemoryUse:
     clients: int
     #: The table of keys that clients have cached.
     tracking: int
-    #: The dictionaries of value compression.
+    #: The dictionaries of value compression, and the samples for the next one.
     dictionaries: int
     #: Unsent output for replicas.
     replicas: int

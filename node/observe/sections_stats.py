@@ -176,6 +176,7 @@ def _compression_fields(kernel: Kernel) -> Sequence[Field]:
         ("compression_compressions", codec.compressions),
         ("compression_expansions", codec.expansions),
         ("compression_thaws", codec.thaws),
+        ("compression_train_seconds", f"{compression.training_ns / 1e9:.6f}"),
         ("compression_compress_seconds", f"{codec.compressing_ns / 1e9:.6f}"),
         ("compression_expand_seconds", f"{codec.expanding_ns / 1e9:.6f}"),
     ]
