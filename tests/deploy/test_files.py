@@ -152,6 +152,10 @@ def test_a_date_is_a_tag_although_helm_reads_it_as_a_float(tmp_path: Path) -> No
         ("config.port=7000", "cannot be changed"),
         ("config.tls-port=7000", "use the value tls.existingSecret"),
         ("resources.limits.memory=683Mi", "at least three times"),
+        ("config.value-compression=yes", "must be at least 10752Mi"),
+        ("config.Value-Compression=true,compressionRatio=null", "must be at least 10752Mi"),
+        ("config.value-compression=YES,compressionRatio=1.5", "must be at least 2304Mi"),
+        ("compressionRatio=0.5", "'/compressionRatio'"),
         ("tls.existingSecret=a,tls.issuerRef.name=b", "but not both"),
         ("tls.issuerRef.kind=Issuer", "name is missing"),
         ("users.app=+@all >password", "must only contain permissions"),
@@ -164,6 +168,17 @@ def test_a_date_is_a_tag_although_helm_reads_it_as_a_float(tmp_path: Path) -> No
 )
 def test_wrong_values_are_refused(value: str, words: str) -> None:
     assert words in helm("template", "cache", values=(value,)).must(1).err
+
+
+@needs_helm
+def test_compression_only_needs_larger_volumes_if_there_are_volumes() -> None:
+    enabled = "config.value-compression=yes"
+    usual = rendered("config.value-compression=no")["StatefulSet/cache"]
+    rendered(enabled, "persistence.enabled=false")
+    rendered(enabled, "compressionRatio=2,persistence.size=3Gi")
+    # The ratio isn't one of the storage settings that are fixed at installation.
+    changed = rendered(enabled, "compressionRatio=1.3")["StatefulSet/cache"]
+    assert changed["metadata"]["annotations"] == usual["metadata"]["annotations"]
 
 
 @needs_helm

@@ -20,7 +20,15 @@ from ..common.parsing import Parser
 from . import hit_ratio
 from .model import BUSY_SHARE, NO_COSTS, Costs, ExpectedLoad, NodeMachine, Sizing, make_plan
 from .picture import draw
-from .units import bytes_text, read_bandwidth, read_bytes, read_count, read_share, seconds_text
+from .units import (
+    bytes_text,
+    read_bandwidth,
+    read_bytes,
+    read_count,
+    read_ratio,
+    read_share,
+    seconds_text,
+)
 
 
 def _type(read: Callable[[str], Any]) -> Callable[[str], Any]:
@@ -76,6 +84,14 @@ def make_parser() -> argparse.ArgumentParser:
         default=1.0,
         metavar="SHARE",
         help="percentage of keys with a TTL (default: 100%%)",
+    )
+    add(
+        "--compression",
+        type=_type(read_ratio),
+        default=1.0,
+        metavar="RATIO",
+        help="with value-compression, how many times as many keys fit in memory, as estimated by "
+        "'clustrio browse --compression' (default: 1)",
     )
     add("--reads", type=_type(read_count), default=0, metavar="N", help="reads per second")
     add("--writes", type=_type(read_count), default=0, metavar="N", help="writes per second")
@@ -133,6 +149,7 @@ def main(arguments: Sequence[str]) -> int:
         expiring_share=options.expiring,
         reads_per_s=options.reads,
         writes_per_s=options.writes,
+        compression_ratio=options.compression,
     )
     machine = NodeMachine(options.memory, options.use, options.network)
     try:
@@ -169,13 +186,20 @@ def lines_of(plan: Sizing, costs: Costs) -> list[str]:
          f"{plan.bytes_per_key:,.0f} bytes per key; {plan.memory_share:.0%} of the memory"),
         ("slots per node", f"{plan.slots_per_node:,.0f}", ""),
     ]  # fmt: skip
+    is_compressed = plan.uncompressed_bytes_per_node > plan.data_bytes_per_node
+    if is_compressed:
+        text = "per node, in snapshots, full syncs and slot migrations"
+        rows.append(("uncompressed", bytes_text(plan.uncompressed_bytes_per_node), text))
     if plan.processor_share:
         text = f"of one core; more than {BUSY_SHARE:.0%} increases latency"
+        text += "; excludes compression" if is_compressed else ""
         rows.append(("processor", f"{plan.processor_share:.0%}", text))
     if plan.network_bytes_per_s:
         rows.append(("network", f"{bytes_text(plan.network_bytes_per_s)}/s", "per primary"))
     if costs is not NO_COSTS:
         rows += [
+            ("disk per node", bytes_text(plan.disk_bytes_per_node),
+             "to rewrite the AOF when the memory is full"),
             ("lost machine", seconds_text(plan.replica_copy_s),
              "to sync a new replica; the existing replica takes over immediately"),
             ("one more node", seconds_text(plan.rebalance_s), "to move its share of the slots"),

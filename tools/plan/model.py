@@ -18,6 +18,8 @@ PRIMARIES_MIN: Final = 3
 BUSY_SHARE: Final = 0.6
 #: The protocol overhead of a request and its reply.
 _FRAME_BYTES: Final = 40
+#: The AOF grows to twice the size of the data, and a rewrite then adds a second file.
+_DISK_FACTOR: Final = 3
 
 
 @frozen
@@ -56,6 +58,8 @@ class ExpectedLoad:
     expiring_share: float = 1.0
     reads_per_s: float = 0
     writes_per_s: float = 0
+    #: With `value-compression`, the same memory holds this many times as many keys.
+    compression_ratio: float = 1.0
 
 
 @frozen
@@ -77,8 +81,13 @@ class Sizing:
     decided_by: str
     #: The number of primaries required for memory, CPU time and network.
     needed: Mapping[str, int]
+    #: The memory of a key and of a node's data, after compression.
     bytes_per_key: float
     data_bytes_per_node: float
+    #: The size of a node's data in snapshots and full syncs, which aren't compressed.
+    uncompressed_bytes_per_node: float
+    #: The disk space that a node needs for its AOF once its memory is full.
+    disk_bytes_per_node: float
     #: The fraction of each machine's memory that is used.
     memory_share: float
     processor_share: float
@@ -99,7 +108,8 @@ def make_plan(workload: ExpectedLoad, machine: NodeMachine, copies: int, costs: 
     """Return the smallest sufficient cluster, with `copies` replicas per primary."""
     payload = workload.key_bytes + workload.value_bytes
     per_key = payload + costs.key_bytes + workload.expiring_share * costs.expiry_bytes
-    data_bytes = workload.keys * per_key
+    uncompressed_bytes = workload.keys * per_key
+    data_bytes = uncompressed_bytes / workload.compression_ratio
     busy_us = workload.reads_per_s * costs.read_us + workload.writes_per_s * costs.write_us
     requests = workload.reads_per_s + workload.writes_per_s
     # Each write is also sent to the replicas.
@@ -121,20 +131,22 @@ def make_plan(workload: ExpectedLoad, machine: NodeMachine, copies: int, costs: 
             f"{primaries:,} primaries are needed, but there are only {SLOT_COUNT:,} slots: "
             "use larger machines"
         )
-    per_node = data_bytes / primaries
+    per_node, copied_bytes = data_bytes / primaries, uncompressed_bytes / primaries
     return Sizing(
         primaries=primaries,
         replicas=primaries * copies,
         decided_by=decided_by,
         needed=needed,
-        bytes_per_key=per_key,
+        bytes_per_key=per_key / workload.compression_ratio,
         data_bytes_per_node=per_node,
+        uncompressed_bytes_per_node=copied_bytes,
+        disk_bytes_per_node=_DISK_FACTOR * machine.memory_bytes * workload.compression_ratio,
         memory_share=(per_node + costs.node_bytes) / machine.memory_bytes,
         processor_share=busy_us / 1e6 / primaries,
         network_bytes_per_s=traffic / primaries,
         slots_per_node=SLOT_COUNT / primaries,
-        replica_copy_s=per_node / min(costs.copy_bytes_per_s, machine.network_bytes_per_s),
-        rebalance_s=data_bytes
+        replica_copy_s=copied_bytes / min(costs.copy_bytes_per_s, machine.network_bytes_per_s),
+        rebalance_s=uncompressed_bytes
         / (primaries + 1)
         / min(costs.move_bytes_per_s, machine.network_bytes_per_s),
     )

@@ -40,6 +40,14 @@ def read_share(text: str) -> float:
     return share
 
 
+def read_ratio(text: str) -> float:
+    """Parse a ratio such as `2.5`."""
+    found = _AMOUNT.fullmatch(text.strip())
+    if found is None or found[2] or float(found[1]) < 1:
+        raise ValueError(f"invalid ratio {text!r}; use a number of at least 1, such as 2.5")
+    return float(found[1])
+
+
 def bytes_text(size: float) -> str:
     """Format a size, such as `1.5 GB`."""
     for unit in ("B", "KB", "MB", "GB"):
