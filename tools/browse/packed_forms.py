@@ -104,9 +104,11 @@ def _members(texts: Sequence[bytes], has_values: bool) -> bytes | None:
 
 
 def _scored(texts: Sequence[bytes]) -> bytes | None:
+    if len(texts) % 2:
+        raise ValueError("the reply isn't a list of members and scores")
     members, scores = texts[::2], [float(each) for each in texts[1::2]]
     count = len(members)
-    if count != len(scores) or count > _MEMBERS_MAX or max(map(len, members)) > _MEMBER_MAX_BYTES:
+    if count > _MEMBERS_MAX or max(map(len, members)) > _MEMBER_MAX_BYTES:
         return None
     tags = bytes(zlib.crc32(each) & 255 for each in members)
     numbers = struct.pack(f"<{count}H{count}d", *accumulate(map(len, members)), *scores)
