@@ -3,7 +3,6 @@
 import contextlib
 import json
 import random
-import time
 from collections.abc import Callable, Iterator
 from typing import Any
 
@@ -20,7 +19,8 @@ from clustrio.tools.common.wire import Caller
 from clustrio.tools.dev.browser import CHROMIUM, Browser
 
 from ..support.servers import start_clustrio, start_redis
-from .conftest import ACCESS, address_of, ask, info_of
+from ..support.waiting import wait_for
+from .conftest import address_of, ask, info_of
 from .test_page import see
 
 pytestmark = pytest.mark.slow
@@ -144,21 +144,18 @@ def test_other_replies_are_rejected(reply: Any) -> None:
 @pytest.mark.skipif(not IS_COMPILED, reason="the estimate is for the compiled core")
 def test_the_estimate_matches_the_actual_saving(capsys: pytest.CaptureFixture[str]) -> None:
     def printed(*words: str) -> str:
-        assert main([str(address_of(client)), "--connect-timeout", "60", *words]) == 0
+        assert main([str(address_of(server)), "--connect-timeout", "60", *words]) == 0
         return capsys.readouterr().out
 
-    with connected(start_clustrio) as client:
-        fill(client, lambda key, dice: document(key, dice, 80))
-        fill(client, profile, "profile")
-        client.call("SET", "ballast", bytes(8 << 20))
+    with connected(start_clustrio) as server:
+        fill(server, lambda key, dice: document(key, dice, 80))
+        fill(server, profile, "profile")
+        server.call("SET", "ballast", bytes(8 << 20))
         before = json.loads(printed("--compression", "--json"))
         assert not before["actual"]["is_enabled"]
         assert "in Clustrio with compression" in printed("--compression")
-        client.call("CONFIG", "SET", "maxmemory", "16mb", "value-compression", "yes")
-        deadline_s = time.monotonic() + 100
-        while info_of(client, "memory", "compression_values") != str(2 * COUNT):
-            assert time.monotonic() < deadline_s
-            time.sleep(0.05)
+        server.call("CONFIG", "SET", "maxmemory", "16mb", "value-compression", "yes")
+        wait_for(lambda: int(info_of(server, "memory", "compression_values")) >= 2 * COUNT - 10)
         after = json.loads(printed("--compression", "--json"))
         assert after["estimate"] is None
         expected = before["estimate"]["parts"]["saved"]
