@@ -56,6 +56,8 @@ _TESTED_PART: Final = 8
 _GAIN_MIN: Final = 1 / 32
 #: A new dictionary must shrink the values to this fraction of their size with the current one.
 _BETTER: Final = 0.9
+#: A smaller gain is enough if growing data is about to reach the limit.
+_BETTER_IF_NEEDED: Final = 0.96
 #: Training is repeated when the compression ratio of all data falls to this fraction of its peak,
 _WORSE: Final = 7 / 8
 #: when memory is close to the limit after growing by 1/N of `maxmemory`,
@@ -447,6 +449,7 @@ class Compression:
 
     def _train(self) -> Iterator[None]:
         samples, memory_bytes = yield from self._sample()
+        sampled_at_bytes = self._data_bytes
         tests = samples[::_TESTED_PART]
         del samples[::_TESTED_PART]
         job = self._job = _Job(samples, self._timer)
@@ -463,6 +466,8 @@ class Compression:
                 sizes[-1] += compressed_size(dictionary, value)
                 yield
         self._choose(Trial(sum(map(len, tests)), sizes[0], sizes[1], memory_bytes), job.content)
+        # The data that has arrived since the sampling may be of another kind, so it's growth.
+        self._least_bytes = min(self._least_bytes, sampled_at_bytes)
 
     def _sample(self) -> Generator[None, None, tuple[list[bytes], float]]:
         """Return random values, and the memory that the tested share of them stands for."""
@@ -508,8 +513,9 @@ class Compression:
     def _choose(self, trial: Trial, content: bytes | None) -> None:
         """Adopt the new dictionary, keep the current one, or use none."""
         is_first = self._content is None
+        better = _BETTER_IF_NEEDED if self._has_grown and self._is_close else _BETTER
         is_better = is_first or (
-            trial.new_bytes <= _BETTER * trial.current_bytes
+            trial.new_bytes <= better * trial.current_bytes
             and self.codec.usage()[0] < _DICTIONARIES_MAX
         )
         if is_better and trial.pays(trial.new_bytes, self._limit_bytes) and self._adopt(content):

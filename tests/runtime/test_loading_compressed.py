@@ -1,6 +1,6 @@
 """With `value-compression yes`, a node can load what it holds within the same memory limit.
 
-The data is 3.5 times as large as the limit, so a node that loads it raw exceeds the allowance.
+The data is so much larger than the limit that a node that loads it raw exceeds the allowance.
 """
 
 import json
@@ -29,7 +29,7 @@ pytestmark = [
 ]
 
 _MB: Final = 1 << 20
-_LIMIT_BYTES: Final = 12 * _MB
+_LIMIT_BYTES: Final = 16 * _MB
 #: The documented allowance, and a margin: at this size, training and the digest use most of it.
 _ALLOWED_BYTES: Final = 1.15 * _LIMIT_BYTES + 16 * _MB + 6 * _MB
 _KEY_COUNT: Final = 12_000

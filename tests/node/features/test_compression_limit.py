@@ -4,7 +4,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import cache, partial
 from hashlib import shake_128
-from itertools import count
+from itertools import count, islice
 from random import Random
 from typing import Any
 
@@ -492,3 +492,15 @@ def test_a_missing_library_is_reported(monkeypatch: pytest.MonkeyPatch) -> None:
     assert isinstance(reply, Failure)
     assert "it needs the" in reply
     assert node.call("CONFIG", "GET", "value-compression") == [b"value-compression", b"no"]
+
+
+@pytest.mark.parametrize("policy", POLICIES)
+def test_data_that_changes_during_a_training_gets_another_one(policy: str) -> None:
+    node, numbers = Node(policy), count()
+    while not (node.jobs and node.compression.training_count):
+        node.settle()
+        node.rush(sets(islice(numbers, 32)))
+        node.tick()
+    # The samples of this training don't include the new kind.
+    node.rush(sets(islice(numbers, RAW_COUNT // 2), partial(value, kind=1)))
+    assert node.call("DBSIZE") == next(numbers)
