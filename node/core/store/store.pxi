@@ -460,7 +460,7 @@ cdef class Store(Saving):
         cdef Entry *entry = self.find_object(key).entry
         if entry == NULL:
             return 0
-        if entry.shape & KIND_MASK:
+        if entry.shape & KIND_MASK and not entry.shape & COMPRESSED:
             return allocated(entry_size(entry) - value_size(entry) + sizeof(Reference)) + 10
         if entry.shape & OBJECT and type(self.value_object(entry)) is not bytes:
             return allocated(entry_size(entry)) + 10

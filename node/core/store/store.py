@@ -462,10 +462,8 @@ class Store(Compressing):
         return self._entry_bytes(key, self._form_of(key)) + KEY_BYTES
 
     def entry_bytes(self, key: bytes) -> int:
-        """Return a key's memory usage, including a string value but not a collection's contents."""
+        """Return a key's memory usage, without the contents of an uncompressed collection."""
         value = self._form_of(key)
-        if type(value) is Compressed and value.kind is not bytes:
-            value = value.kind  # Like any other collection, it only counts as a reference.
         size = 0 if value is None else self._entry_bytes(key, value) + KEY_BYTES
         has_lifetime = key in self._ends[key_slot(key)]
         return size - self._sizes.get(key, 0) + LIFETIME_BYTES * has_lifetime
