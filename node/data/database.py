@@ -212,13 +212,9 @@ class Database(Store):
 
     def memory_of(self, key: bytes, value: Value, samples: int = SAMPLES) -> int:
         """Estimate the size of a key and its unpacked value from `samples` elements."""
-        if type(value) is bytes:
+        if type(value) is bytes or self.saved_bytes(key):
             return self.entry_bytes(key)
-        saved_bytes = 0 if self.codec is None else self.saved_bytes(key)
-        # A compressed value is stored inline, so the overhead of its object doesn't count.
-        packed = value.packed() if saved_bytes and isinstance(value, PackedValue) else None
-        size_bytes = value_size(value, samples) if packed is None else len(packed)
-        return self.entry_bytes(key) + size_bytes - saved_bytes
+        return self.entry_bytes(key) + value_size(value, samples)
 
     def exists(self, key: bytes) -> bool:
         """Return whether `key` exists and hasn't expired."""

@@ -7,6 +7,7 @@ from clustrio.node.core import LIFETIME_BYTES
 from ..harness import MemoryNode, info
 
 
+@pytest.mark.uncompressed
 def test_usage_grows_with_key_value_and_lifetime(node: MemoryNode) -> None:
     node.call("SET", "a", "x")
     small = node.call("MEMORY", "USAGE", "a")

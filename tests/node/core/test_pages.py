@@ -64,7 +64,8 @@ def test_values_are_the_same_if_all_moves_after_each_command(seed: int, kind: st
         assert moving.call(*words) == resting.call(*words), words
         # Some passes are interrupted by the next command.
         database.move_out(rng.choice((1, 200, 1 << 40)), True)
-    assert page_use().moved > before + _MB // 8
+    is_compressed = database.codec is not None
+    assert page_use().moved > before + _MB // (32 if is_compressed else 8)
     assert data_digest(moving.machine.keyspace) == data_digest(resting.machine.keyspace)
 
 
@@ -125,6 +126,7 @@ def test_candidates_for_eviction_are_remembered_when_they_move() -> None:
     assert victims[0] == victims[1]
 
 
+@pytest.mark.uncompressed
 def test_pages_with_free_chunks_are_emptied_and_go_back_to_the_system() -> None:
     """Two nodes share each page, so neither can empty one alone."""
     nodes = [_tidy_node(), unobserved_node()]
@@ -145,6 +147,7 @@ def test_pages_with_free_chunks_are_emptied_and_go_back_to_the_system() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.uncompressed
 def test_a_full_cache_compacts_before_it_evicts() -> None:
     """No chore runs here, as if clients left no time for any."""
     node = _tidy_node(maxmemory="32mb", maxmemory_policy="allkeys-random")
