@@ -12,6 +12,7 @@ BENCH_ARGUMENTS ?=
 UP_ARGUMENTS ?=
 KUBERNETES_ARGUMENTS ?=
 LOCK_ARGUMENTS ?=
+WINDOWS_ARGUMENTS ?=
 FROM ?= HEAD
 
 VENV := .venv
@@ -51,10 +52,13 @@ COVERED := gossip slots node/cluster node/durable node/planning node/migration n
 COVERAGE_TESTS ?= tests/gossip tests/slots tests/node/cluster tests/node/migration tests/node/replication tests/sim/nodes
 EARLIER := build/earlier
 EARLIER_PIP := $(EARLIER)/venv/bin/python -m pip --quiet --disable-pip-version-check install
+MYPY := MYPYPATH=$(dir $(SOURCE_LINK)) $(BIN)/mypy --strict --package clustrio
+# Many tests and development tools only work on Linux.
+ONLY_SHIPPED := --exclude /clustrio/tests/ --exclude /clustrio/tools/dev/
 COVERAGE := $(BIN)/python -m coverage
 
 .DEFAULT_GOAL := help
-.PHONY: help install up test test-all test-kubernetes test-upgrade soak coverage check format bench docs lock release clean
+.PHONY: help install up test test-all test-kubernetes test-upgrade test-windows soak coverage check format bench docs lock release clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-15s %s\n", $$1, $$2 }' Makefile
@@ -125,6 +129,10 @@ test-upgrade: install ## test a rolling upgrade and rollback (FROM=a commit, tag
 	$(BIN)/python -m pytest tests/cluster/test_upgrade.py -rP \
 		--earlier-server=$(EARLIER)/venv/bin/clustrio-server $(PYTEST_ARGUMENTS)
 
+test-windows: install ## test the Windows wheel under Wine; needs micromamba (WINDOWS_ARGUMENTS=--help)
+	@$(PIP_LOCKED) $(LOCKS)/release.txt
+	$(BIN)/python -m clustrio.tools.dev.windows $(WINDOWS_ARGUMENTS)
+
 soak: install ## run simulations, fuzzing, chaos and crash tests with new seeds (SOAK_MINUTES=30)
 	$(BIN)/python -m clustrio.tests.soak --minutes $(SOAK_MINUTES) $(SOAK_ARGUMENTS)
 
@@ -147,7 +155,9 @@ check: $(STAMP) ## check lint, formatting, spelling, terms, types, project rules
 	$(BIN)/ruff format --check .
 	$(BIN)/codespell
 	$(BIN)/python -m clustrio.tools.dev.check.terminology
-	MYPYPATH=$(dir $(SOURCE_LINK)) $(BIN)/mypy --strict --package clustrio
+	$(MYPY) --platform linux
+	$(MYPY) --platform darwin --cache-dir .mypy_cache/darwin $(ONLY_SHIPPED)
+	$(MYPY) --platform win32 --cache-dir .mypy_cache/win32 $(ONLY_SHIPPED)
 	$(BIN)/python -m clustrio.tools.dev.check.tidy
 	@set -e; for generator in $(GENERATORS); do \
 		echo "$(BIN)/python -m clustrio.tools.dev.gen.$$generator --check"; \

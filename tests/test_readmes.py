@@ -15,6 +15,9 @@ The word after the opening fence says how:
 A page of the site whose Python blocks begin with the name of a file (`# shop.py`) is a project. All
 these files are written into one directory, its `console` blocks run there, and each command must
 print what the page shows below it. `uv add` is left out, and `uv run` uses our own environment.
+
+If CLUSTRIO_README_PROGRAMS names a directory, only the main README runs, with the `python` and
+`clustrio` in that directory. `make test-windows` puts scripts there that start Wine.
 """
 
 import doctest
@@ -44,8 +47,10 @@ _FILE_NAME: Final = re.compile(r"# ([\w/]+\.py)\n")
 _NEEDS: Final = {"docs/pages/use/langchain.md": "langchain_redis"}
 _TIMEOUT_S: Final = 240.0
 _SKIPPED_DIRECTORIES: Final = frozenset({"node_modules", "build", "dist"})
+_PROGRAMS: Final = os.environ.get("CLUSTRIO_README_PROGRAMS")
+_PYTHON: Final = f"{_PROGRAMS}/python" if _PROGRAMS else sys.executable
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.posix]
 
 
 @frozen
@@ -91,7 +96,7 @@ def _run_python(block: Block, directory: Path) -> None:
         assert doctest.DocTestRunner().run(test).failed == 0
         return
     (directory / "example.py").write_text(block.code, encoding="utf-8")
-    _finish([sys.executable, "-W", "error", "example.py"], directory)
+    _finish([_PYTHON, "-W", "error", "example.py"], directory)
 
 
 def commands_of(code: str) -> Iterator[str]:
@@ -107,13 +112,13 @@ def _run_command(command: str, directory: Path) -> str:
         _finish([*command.split(), "--dry-run"], ROOT)
         return ""
     # The examples find our own programs first, as in an activated virtual environment.
-    search = os.pathsep.join([str(Path(sys.executable).parent), os.environ["PATH"]])
+    search = os.pathsep.join([str(Path(_PYTHON).parent), os.environ["PATH"]])
     # A separate state directory hides the local clusters of other tests and of the developer.
     state = str(directory / ".state")
     process = subprocess.Popen(
         ["bash", "-c", command],
         cwd=directory,
-        env={**os.environ, "PATH": search, "PYTHON": sys.executable, "XDG_STATE_HOME": state},
+        env={**os.environ, "PATH": search, "PYTHON": _PYTHON, "XDG_STATE_HOME": state},
         stdin=subprocess.DEVNULL,
         stdout=subprocess.PIPE,
         stderr=subprocess.STDOUT,
@@ -157,7 +162,7 @@ def _is_test(block: Block) -> bool:
     return block.language == "python" and "def test_" in block.code
 
 
-_ALL: Final = _all_blocks()
+_ALL: Final = [each for each in _all_blocks() if not _PROGRAMS or each.path == "README.md"]
 PROJECTS: Final = sorted(
     {each.path for each in _ALL if each.path.startswith("docs/") and _FILE_NAME.match(each.code)}
 )
@@ -190,7 +195,7 @@ def test_tests_pass(tmp_path: Path) -> None:
         path = tmp_path / f"test_{number}_{page}_line_{block.line}.py"
         path.write_text(block.code, encoding="utf-8")
     options = ["-q", "-p", "no:cacheprovider", "-p", "no:xdist"]
-    _finish([sys.executable, "-m", "pytest", *options], tmp_path)
+    _finish([_PYTHON, "-m", "pytest", *options], tmp_path)
 
 
 @pytest.mark.parametrize("block", [each for each in BLOCKS if not _is_test(each)], ids=str)

@@ -1,0 +1,1 @@
+"""Runs the tests on a Windows build of Python under Wine. See README.md."""

@@ -1,0 +1,108 @@
+"""A private Wine installation, which is discarded with all its processes after use."""
+
+import os
+import shlex
+import shutil
+import subprocess
+import sys
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from attrs import frozen
+
+from ..release.building import run
+
+#: Debian's own `wine` script asks for 32-bit support, so prefer the programs behind it.
+_DEBIAN_PROGRAMS: Final = "/usr/lib/wine"
+_PACKAGES: Final = ("wine", "wine64")
+_LAUNCH: Final = Path(__file__).with_name("launch.py")
+#: Don't offer to download Mono or Gecko, open a debugger, or add entries to the user's menus.
+_DISABLED: Final = "mscoree,mshtml,winedbg.exe,winemenubuilder.exe="
+#: Use Microsoft's C library, which comes with Python. Wine's lacks functions that NumPy needs.
+_NATIVE: Final = "ucrtbase=n,b"
+#: How long Wine's server outlives its last program. It only matters if this process is killed.
+_LINGER_S: Final = 120
+#: The variables that are passed on. Others, such as XDG_CACHE_HOME, refer to Linux programs.
+_INHERITED: Final = ("CLUSTRIO_PURE", "COLUMNS", "LD_LIBRARY_PATH", "PATH")
+
+
+def windows_path(path: Path) -> str:
+    """Return the name under which Windows programs find a file."""
+    return "Z:" + str(path).replace("/", "\\")
+
+
+def _find(*names: str) -> str | None:
+    search = os.pathsep.join([_DEBIAN_PROGRAMS, *os.get_exec_path()])
+    return next(filter(None, (shutil.which(name, path=search) for name in names)), None)
+
+
+def _programs() -> tuple[str, str]:
+    """Return Wine's loader and server, and install them first if that is possible."""
+    if _find("wine64", "wine") is None and shutil.which("apt-get") and os.geteuid() == 0:
+        print(f"installing {' '.join(_PACKAGES)}", flush=True)
+        install = ["apt-get", "install", "--yes", "--no-install-recommends", *_PACKAGES]
+        run(["apt-get", "update"], Path.cwd())
+        run(install, Path.cwd(), DEBIAN_FRONTEND="noninteractive")
+    loader, server = _find("wine64", "wine"), _find("wineserver64", "wineserver")
+    if loader is None or server is None:
+        remedy = f"apt-get install --no-install-recommends {' '.join(_PACKAGES)}"
+        raise SystemExit(f"Wine isn't installed (Debian and Ubuntu: {remedy})")
+    return loader, server
+
+
+@frozen
+class Wine:
+    """Builds the commands that run Windows programs."""
+
+    loader: str
+    variables: dict[str, str]
+
+    @property
+    def assignments(self) -> list[str]:
+        """The environment, as arguments for `env`."""
+        return [f"{name}={value}" for name, value in self.variables.items()]
+
+    def command(self, *words: str | Path) -> list[str]:
+        """Return the Linux command that runs a Windows command."""
+        launch = [sys.executable, "-I", str(_LAUNCH), self.loader]
+        return ["env", "-i", *self.assignments, *launch, *map(str, words)]
+
+    def write_script(self, path: Path, program: Path) -> None:
+        """Write a shell script that runs a Windows program with the script's arguments."""
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(f'#!/bin/sh\nexec {shlex.join(self.command(program))} "$@"\n')
+        path.chmod(0o755)
+
+
+@contextmanager
+def running_wine(directory: Path, search: Sequence[Path]) -> Iterator[Wine]:
+    """Set up Windows 10 in a directory, with `search` on its PATH."""
+    loader, server = _programs()
+    prefix = directory / "prefix"
+    prefix.mkdir()
+    variables = {name: os.environ[name] for name in _INHERITED if name in os.environ} | {
+        "HOME": str(directory),
+        # Windows programs then get code page 1252, as in an English installation.
+        "LC_ALL": "C.UTF-8",
+        "WINEDEBUG": "-all",
+        "WINEDLLOVERRIDES": f"{_NATIVE};{_DISABLED}",
+        "WINEPATH": ";".join(map(windows_path, search)),
+        "WINEPREFIX": str(prefix),
+    }
+    wine = Wine(loader, variables)
+
+    def control(option: str) -> None:
+        nothing = subprocess.DEVNULL
+        subprocess.run([server, option], env=variables, stdout=nothing, stderr=nothing, check=False)
+
+    try:
+        control(f"--persistent={_LINGER_S}")
+        run(wine.command("wineboot", "--init"), directory)
+        run(wine.command("winecfg", "-v", "win10"), directory)
+        yield wine
+    finally:
+        # This only affects the programs in our own prefix.
+        control("--kill")
+        control("--wait")
