@@ -53,8 +53,8 @@ COVERAGE_TESTS ?= tests/gossip tests/slots tests/node/cluster tests/node/migrati
 EARLIER := build/earlier
 EARLIER_PIP := $(EARLIER)/venv/bin/python -m pip --quiet --disable-pip-version-check install
 MYPY := MYPYPATH=$(dir $(SOURCE_LINK)) $(BIN)/mypy --strict --package clustrio
-# Many tests and development tools only work on Linux.
-ONLY_SHIPPED := --exclude /clustrio/tests/ --exclude /clustrio/tools/dev/
+# Many tests and development tools only work on Linux, and Linux's code is unreachable elsewhere.
+OFF_LINUX := --no-warn-unreachable --exclude /clustrio/tests/ --exclude /clustrio/tools/dev/
 COVERAGE := $(BIN)/python -m coverage
 
 .DEFAULT_GOAL := help
@@ -156,8 +156,8 @@ check: $(STAMP) ## check lint, formatting, spelling, terms, types, project rules
 	$(BIN)/codespell
 	$(BIN)/python -m clustrio.tools.dev.check.terminology
 	$(MYPY) --platform linux
-	$(MYPY) --platform darwin --cache-dir .mypy_cache/darwin $(ONLY_SHIPPED)
-	$(MYPY) --platform win32 --cache-dir .mypy_cache/win32 $(ONLY_SHIPPED)
+	$(MYPY) --platform darwin --cache-dir .mypy_cache/darwin $(OFF_LINUX)
+	$(MYPY) --platform win32 --cache-dir .mypy_cache/win32 $(OFF_LINUX)
 	$(BIN)/python -m clustrio.tools.dev.check.tidy
 	@set -e; for generator in $(GENERATORS); do \
 		echo "$(BIN)/python -m clustrio.tools.dev.gen.$$generator --check"; \

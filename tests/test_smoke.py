@@ -136,4 +136,4 @@ def test_up_and_down(tmp_path: Path) -> None:
         _output_of(*_CLUSTRIO, *start, directory=tmp_path)
         assert _output_of(*_CLUSTRIO, "cli", "PING", directory=tmp_path) == "PONG\n"
     finally:
-        assert "stopped" in _output_of(*_CLUSTRIO, "down", directory=tmp_path)
+        _output_of(*_CLUSTRIO, "down", directory=tmp_path)

@@ -8,6 +8,8 @@ import pytest
 
 from clustrio.tools.common.archives import unpack
 
+from ..support.platforms import IS_WINDOWS
+
 
 @pytest.mark.parametrize("outside", ["../outside", "{}/outside"])
 def test_files_are_unpacked_but_neither_links_nor_what_lies_outside(
@@ -25,5 +27,6 @@ def test_files_are_unpacked_but_neither_links_nor_what_lies_outside(
         unpack(tmp_path / "a.tar", tmp_path / "directory")
     file = tmp_path / "directory/link/file"
     assert file.read_bytes() == b"text"
-    assert (file.stat().st_mode & 0o7777, file.stat().st_mtime) == (0o755, 1000)
+    mode = 0o666 if IS_WINDOWS else 0o755
+    assert (file.stat().st_mode & 0o7777, file.stat().st_mtime) == (mode, 1000)
     assert {path.name for path in tmp_path.iterdir()} == {"a.tar", "directory"}

@@ -53,7 +53,7 @@ def test_an_unexpected_error_of_the_system_is_a_message(
 ) -> None:
     missing = tmp_path / "missing"
     assert main(["chaos", "check", str(missing)]) == 2
-    assert str(missing) in capsys.readouterr().err
+    assert repr(str(missing)) in capsys.readouterr().err
 
 
 def test_every_subcommand_and_option_can_be_completed() -> None:

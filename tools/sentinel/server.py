@@ -9,7 +9,7 @@ import random
 import socket
 import subprocess
 import time
-from typing import Final
+from typing import Any, Final
 
 import trio
 from attrs import evolve
@@ -205,10 +205,10 @@ class SentinelServer(Server):
         self.step(messages.Resolved(host, str(found[0][4][0])))
 
     async def _run_script(self, order: messages.RunScript) -> None:
+        # Windows ignores start_new_session, but trio's annotations don't allow it there.
+        options: dict[str, Any] = {"stdin": subprocess.DEVNULL, "start_new_session": True}
         try:
-            process = await trio.lowlevel.open_process(
-                order.words, stdin=subprocess.DEVNULL, start_new_session=True
-            )
+            process = await trio.lowlevel.open_process(order.words, **options)
         except OSError:
             self.step(messages.ScriptEnded(order.job_id, 0, _NOT_STARTED))
             return

@@ -134,7 +134,7 @@ class ClusterObserver:
         # A killed node may reset its connection, and a stranger doesn't know the secret.
         with contextlib.suppress(trio.BrokenResourceError, ValueError):
             async for data in node:
-                self._waiting += reader.feed(data)
+                self._waiting += reader.feed(bytes(data))
                 self._arrived.set()
 
     def _add_settled(self) -> None:

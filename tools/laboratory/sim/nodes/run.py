@@ -1,6 +1,5 @@
 """One random run: form a cluster, inject faults under load, let it recover, and check it."""
 
-import signal
 import traceback
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from random import Random
@@ -8,6 +7,7 @@ from typing import Final, NoReturn
 
 from attrs import define
 
+from .....node.platforms import children
 from ..verdict import NotConverged, Outcome, Violation
 from .clients import Argument, Operation
 from .cluster import Cluster, Node
@@ -53,8 +53,7 @@ class Run(Cluster):
 
     def go(self, *, keeps_log: bool) -> RunOutcome:
         """Run all phases, and return the outcome."""
-        signal.signal(signal.SIGPROF, _give_up)
-        signal.setitimer(signal.ITIMER_PROF, _CPU_LIMIT_S)
+        children.limit_own_cpu_time(_CPU_LIMIT_S, _give_up)
         outcome = self.outcome
         with outcome.judging():
             try:
