@@ -8,7 +8,6 @@ import gc
 import os
 import re
 import signal
-import zlib
 from pathlib import Path
 
 import pytest
@@ -44,8 +43,6 @@ _SLOW_MODULE = re.compile(rb"^pytestmark = (\[[^]]*)?pytest\.mark\.slow\b", re.M
 _POSIX_MODULE = re.compile(rb"^pytestmark = (\[[^]]*)?pytest\.mark\.posix\b", re.MULTILINE)
 #: Every test in these directories is marked `posix`.
 _POSIX_DIRECTORIES = [Path(__file__).parent / name for name in ("deploy", "sim/nodes")]
-#: pytest puts a test's ID in an environment variable, which Windows limits to 32,767 characters.
-_ID_MAX = 2000
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -139,8 +136,6 @@ def _is_in_posix_directory(path: Path) -> bool:
 def pytest_itemcollected(item: pytest.Item) -> None:
     if _is_in_posix_directory(item.path):
         item.add_marker(pytest.mark.posix)
-    if len(item.nodeid) > _ID_MAX:
-        item._nodeid = f"{item.nodeid[:200]}...{zlib.crc32(item.nodeid.encode()):08x}]"
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:

@@ -53,8 +53,8 @@ def test_an_embedded_server() -> None:
         assert client.get("code") == _BINARY
         server.advance(600)
         assert client.get("code") is None
-        client.execute_command("JSON.SET", "document", "$", '{"list": [1, 2]}')
-        assert client.execute_command("JSON.ARRLEN", "document", "$.list") == [2]
+        client.json().set("document", "$", {"list": [1, 2]})
+        assert client.json().arrlen("document", "$.list") == [2]
 
 
 def test_numbers_have_64_bits() -> None:
@@ -81,7 +81,7 @@ def test_data_survives_a_crash(command: str, tmp_path: Path) -> None:
         for key in ("first", "second"):
             client.set(key, _BINARY)
             wait_for(is_idle)
-            client.execute_command(command)
+            (client.bgsave if command == "BGSAVE" else client.bgrewriteaof)()
             wait_for(is_idle)
         server.kill()
         server.restart()

@@ -460,13 +460,6 @@ class DirectoryRemover:
 # --- the machine ----------------------------------------------------------------------------------
 
 
-def limit_own_cpu_time(limit_s: float, handler: "Callable[..., None]") -> None:
-    """Call a signal handler once this process has used some CPU time. Windows has no such timer."""
-    if sys.platform != "win32":
-        signal.signal(signal.SIGPROF, handler)
-        signal.setitimer(signal.ITIMER_PROF, limit_s)
-
-
 def core_count() -> int:
     """Return the number of CPUs that this process may use."""
     if sys.platform == "linux" and USES_LINUX_FEATURES:

@@ -22,6 +22,8 @@ from clustrio.tools.laboratory.control.requests import (
     read_request_untrusted,
 )
 
+from ..support.platforms import short_id
+
 GUARD = PortGuard(7080, "secret")
 OURS = {"host": "127.0.0.1:7080", "authorization": "Bearer secret"}
 POST = {**OURS, "content-type": "application/json"}
@@ -122,6 +124,7 @@ def test_all_our_names_and_our_own_origin_are_welcome(host: str) -> None:
         ("POST", "/say", b'{"key": "k"}', 400),
         ("POST", "/say", b'{"key": "k", "reply": "OK\\r\\n+OK"}', 400),
     ],
+    ids=short_id,
 )
 def test_nonsense_is_refused_with_a_next_step(
     method: str, target: str, body: bytes, status: int

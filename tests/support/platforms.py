@@ -48,3 +48,11 @@ def few_descriptors(pid: int, spare: int) -> Iterator[None]:
     resource.prlimit(pid, resource.RLIMIT_NOFILE, (used + spare, before[1]))
     yield
     resource.prlimit(pid, resource.RLIMIT_NOFILE, before)
+
+
+def short_id(parameter: object) -> str:
+    """Return a short ID for a test parameter.
+
+    pytest puts the test's ID in an environment variable, which Windows limits to 32,767 characters.
+    """
+    return ascii(parameter)[:80]

@@ -9,6 +9,8 @@ from clustrio.node.errors import ProtocolError
 from clustrio.node.resp.exact_parser import ExactParser, split_inline
 from clustrio.node.resp.stream import RequestStream
 
+from ...support.platforms import short_id
+
 LIMIT = 1 << 20
 Outcome = tuple[list[list[bytes]], bytes | None]
 
@@ -113,7 +115,7 @@ ERRORS = {
 }
 
 
-@pytest.mark.parametrize("data", ERRORS, ids=repr)
+@pytest.mark.parametrize("data", ERRORS, ids=short_id)
 @pytest.mark.parametrize("before", [b"", encode(b"GET", b"k"), encode(b"GET", b"k") * 9])
 def test_protocol_errors_come_after_the_requests_before_them(data: bytes, before: bytes) -> None:
     if b"+hi" in data and before.count(b"GET") > 5:

@@ -13,6 +13,7 @@ from clustrio.node.platforms import sockets
 from clustrio.node.resp.encoder import OK
 from clustrio.node.runtime.clients.dataplane import DataPlane
 
+from ...support.platforms import short_id
 from ...support.raw import encode_command
 from ..harness import MemoryNode, unobserved_node
 
@@ -190,7 +191,9 @@ def test_long_replies_wait_until_the_client_reads(
     assert other.heard() == b"+PONG\r\n"
 
 
-@pytest.mark.parametrize("request_", [b"*1\r\n$100000\r\n" + b"x" * 90_000, b"GET long\r\n" * 20])
+@pytest.mark.parametrize(
+    "request_", [b"*1\r\n$100000\r\n" + b"x" * 90_000, b"GET long\r\n" * 20], ids=short_id
+)
 def test_a_client_that_takes_too_much_goes_before_the_next_tick(
     plane: DataPlane, clients: list[Client], request_: bytes
 ) -> None:

@@ -11,6 +11,7 @@ from clustrio.node.replication.replica import LinkState
 from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.http.connection import HttpConnection
 
+from ...support.platforms import short_id
 from ..clustered import SilentBus, node_serving
 from ..harness import MemoryNode, unobserved_node
 from ..replication.attached import attach
@@ -172,7 +173,9 @@ def test_health() -> None:
     assert b"cluster is down" in ask(lonely)
 
 
-@pytest.mark.parametrize("start", [b"", _request()[:10], _request(b"PUT", body=_VALUE)[:-9]])
+@pytest.mark.parametrize(
+    "start", [b"", _request()[:10], _request(b"PUT", body=_VALUE)[:-9]], ids=short_id
+)
 def test_silent_and_slow_clients_are_disconnected(client: Client, start: bytes) -> None:
     assert client.wait(20_000)
     client.send(_request())

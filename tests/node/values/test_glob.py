@@ -16,6 +16,8 @@ from clustrio.node.values.glob import (
     matches_everything,
 )
 
+from ...support.platforms import short_id
+
 CASES = [
     (b"", b"", True),
     (b"", b"a", False),
@@ -121,6 +123,7 @@ def test_bytearrays_are_compared_too() -> None:
         (b"*[ab]" * 500 + b"c*", b"ab" * 5_000),
         (b"*" * 100_000 + b"b", b"a" * 100_000),
     ],
+    ids=short_id,
 )
 def test_hostile_patterns_take_bounded_time(pattern: bytes, text: bytes) -> None:
     started = time.perf_counter()

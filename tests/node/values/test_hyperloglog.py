@@ -23,6 +23,7 @@ from clustrio.node.core.types.hyperloglog_format import (
     to_dense,
 )
 
+from ...support.platforms import short_id
 from .conftest import Oracle
 
 SPARSE_MAX_BYTES = 3000
@@ -71,6 +72,7 @@ def test_estimates_are_close(size: int) -> None:
         b"HYLL\x00" + bytes(DENSE_SIZE - 6),
         b"HYLL\x00" + bytes(DENSE_SIZE - 4),
     ],
+    ids=short_id,
 )
 def test_other_strings_are_refused(value: bytes) -> None:
     with pytest.raises(NotHyperLogLogError):
@@ -90,7 +92,7 @@ CORRUPT_RUNS = [
 ]
 
 
-@pytest.mark.parametrize("runs", CORRUPT_RUNS)
+@pytest.mark.parametrize("runs", CORRUPT_RUNS, ids=short_id)
 def test_corrupt_runs_are_found(runs: bytes) -> None:
     value = SPARSE_HEADER + runs
     for operation in (count, read_registers, to_dense, lambda v: count_union([v])):

@@ -1,5 +1,6 @@
 """One random run: form a cluster, inject faults under load, let it recover, and check it."""
 
+import signal
 import traceback
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from random import Random
@@ -7,7 +8,6 @@ from typing import Final, NoReturn
 
 from attrs import define
 
-from .....node.platforms import children
 from ..verdict import NotConverged, Outcome, Violation
 from .clients import Argument, Operation
 from .cluster import Cluster, Node
@@ -53,7 +53,10 @@ class Run(Cluster):
 
     def go(self, *, keeps_log: bool) -> RunOutcome:
         """Run all phases, and return the outcome."""
-        children.limit_own_cpu_time(_CPU_LIMIT_S, _give_up)
+        # Windows has no such timer, but it can't run this simulator either.
+        signal.signal(signal.SIGPROF, _give_up)  # type: ignore[attr-defined,unused-ignore]
+        timer = signal.ITIMER_PROF  # type: ignore[attr-defined,unused-ignore]
+        signal.setitimer(timer, _CPU_LIMIT_S)  # type: ignore[attr-defined,unused-ignore]
         outcome = self.outcome
         with outcome.judging():
             try:
