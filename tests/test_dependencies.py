@@ -24,6 +24,8 @@ ALL = (*SERVER, "tools")
 #: Imported where it is there: what a user of LocalCluster or `clustrio.Cache` brings along.
 BROUGHT_ALONG = {"pytest", "Django", "SQLAlchemy", "Flask-Caching"}
 BROUGHT_ALONG |= {"pydantic", "pydantic_core"}
+#: pytest requires it, and only `make test-windows` imports it.
+BROUGHT_ALONG |= {"packaging"}
 #: The extra for JSON documents.
 JSON = {"google-re2", "orjson"}
 
