@@ -42,7 +42,6 @@ def test_nodes_in_one_process_run_a_file_once(
 
 @pytest.mark.posix
 @pytest.mark.parametrize("is_directory", [False, True])
-@pytest.mark.posix
 def test_code_that_anybody_can_change_is_not_run(
     file: Path, capsys: pytest.CaptureFixture[str], is_directory: bool
 ) -> None:

@@ -225,7 +225,6 @@ async def test_a_disk_that_fails_is_named_and_costs_no_data(
     assert not [name for name in os.listdir(tmp_path) if name.endswith(".rdb")]
 
 
-@pytest.mark.skipif(not IS_LINUX, reason="elsewhere 127.0.0.2 is no address of ours")
 def damaged(snapshot: bytes, how: str) -> bytes:
     if how == "a bit":
         middle = len(snapshot) // 2
@@ -250,6 +249,7 @@ async def test_a_damaged_snapshot_costs_no_data(
     assert not [name for name in os.listdir(tmp_path) if name.startswith("temp-")]
 
 
+@pytest.mark.skipif(not IS_LINUX, reason="elsewhere 127.0.0.2 is no address of ours")
 async def test_a_replica_comes_from_the_address_that_it_is_told_to(tmp_path: Path) -> None:
     peers: list[str] = []
 
