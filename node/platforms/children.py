@@ -13,14 +13,13 @@ that has called `accept_stop_requests` turns into a SIGTERM of its own.
 
 import contextlib
 import os
-import shlex
 import shutil
 import signal
 import subprocess
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
-from typing import IO, TYPE_CHECKING, Final, Protocol
+from typing import IO, TYPE_CHECKING, Any, Final, Protocol
 from weakref import WeakSet
 
 from . import USES_LINUX_FEATURES
@@ -88,16 +87,25 @@ def _send(pid: int, number: int) -> None:
 
 
 def is_alive(pid: int) -> bool:
-    """Return whether a process is running or paused. A zombie doesn't count."""
+    """Return whether a process is running or paused. If it isn't, all of its files are closed.
+
+    A zombie doesn't count, unlike in `process.is_running`. However, Linux reports a zombie as soon
+    as the main thread has exited, while the other threads still hold the ports and locks.
+    """
     if USES_LINUX_FEATURES:
         try:
-            return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()[0] != b"Z"
+            fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
         except (FileNotFoundError, ProcessLookupError):
             return False
+        state, thread_count = fields[0], int(fields[17])
+        return state not in b"ZX" or thread_count > 1
     import psutil
 
     try:
-        return psutil.Process(pid).status() != psutil.STATUS_ZOMBIE
+        process = psutil.Process(pid)
+        if process.status() not in (psutil.STATUS_ZOMBIE, psutil.STATUS_DEAD):
+            return True
+        return sys.platform == "linux" and process.num_threads() > 1
     except psutil.NoSuchProcess:
         return False
     except psutil.AccessDenied:
@@ -225,10 +233,6 @@ for _ in range(50):
         """Kill a process, unless it has exited."""
         _for_family(pid, lambda process: process.kill())
 
-    def split_command(text: str) -> list[str]:
-        """Split a command line into arguments. Backslashes are part of paths."""
-        return shlex.split(text.replace("\\", "\\\\"))
-
     class _Leash:
         """Kills a child and its descendants when it is closed, or when this process exits."""
 
@@ -258,22 +262,27 @@ for _ in range(50):
         inherited = os.environ if environment is None else environment
         return [_INTERPRETER, *words[1:]], {**inherited, "__PYVENV_LAUNCHER__": sys.executable}
 
-    def _start_remover(path: Path) -> subprocess.Popen[bytes]:
-        def attempt(flags: int) -> subprocess.Popen[bytes]:
-            return subprocess.Popen(
-                [_INTERPRETER, "-I", "-S", "-c", _REMOVER, str(path)],
-                stdin=subprocess.PIPE,
-                stdout=subprocess.DEVNULL,
-                stderr=subprocess.DEVNULL,
-                cwd=path.anchor,
-                creationflags=subprocess.DETACHED_PROCESS | flags,
-            )
-
+    def start_independent(
+        words: Sequence[str], *, has_console: bool = True, **options: Any
+    ) -> subprocess.Popen[bytes]:
+        # A hidden console, since each child of a process without a console would open a window.
+        flags = subprocess.CREATE_NO_WINDOW if has_console else subprocess.DETACHED_PROCESS
         try:
-            return attempt(subprocess.CREATE_BREAKAWAY_FROM_JOB)
+            leaving = flags | subprocess.CREATE_BREAKAWAY_FROM_JOB
+            return subprocess.Popen(words, creationflags=leaving, **options)
         except PermissionError:
-            # This process is in a job that its children can't leave.
-            return attempt(0)
+            # This process is in a job that can't be left, as on some CI services.
+            return subprocess.Popen(words, creationflags=flags, **options)
+
+    def _start_remover(path: Path) -> subprocess.Popen[bytes]:
+        return start_independent(
+            [_INTERPRETER, "-I", "-S", "-c", _REMOVER, str(path)],
+            has_console=False,
+            stdin=subprocess.PIPE,
+            stdout=subprocess.DEVNULL,
+            stderr=subprocess.DEVNULL,
+            cwd=path.anchor,
+        )
 
 else:
     #: The kernel sends SIGHUP to a group with a paused member when the group's parent exits.
@@ -298,10 +307,6 @@ n=0; while kill -s 0 $pid && [ $((n += 1)) -le {SAVE_TIMEOUT_S} ]; do sleep 1; d
     def kill(pid: int) -> None:
         """Kill a process, unless it has exited."""
         _send(pid, signal.SIGKILL)
-
-    def split_command(text: str) -> list[str]:
-        """Split a command line into arguments."""
-        return shlex.split(text)
 
     def _start_watcher(script: str, name: str, *, is_alone: bool) -> subprocess.Popen[bytes]:
         """Start a shell in a new process group. It reads EOF however this process exits."""
@@ -356,6 +361,10 @@ n=0; while kill -s 0 $pid && [ $((n += 1)) -le {SAVE_TIMEOUT_S} ]; do sleep 1; d
         words: Sequence[str], environment: Mapping[str, str] | None
     ) -> tuple[Sequence[str], Mapping[str, str] | None]:
         return words, environment
+
+    def start_independent(words: Sequence[str], **options: Any) -> subprocess.Popen[bytes]:
+        """Start a process that outlives this one and its terminal. The options are `Popen`'s."""
+        return subprocess.Popen(words, start_new_session=True, **options)
 
     def _start_remover(path: Path) -> subprocess.Popen[bytes]:
         return _start_watcher(_REMOVER, str(path), is_alone=True)

@@ -6,7 +6,7 @@ import sys
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from typing import Any, Final, NoReturn
+from typing import Final, NoReturn
 
 from . import children
 
@@ -14,22 +14,8 @@ _SIGNAL_CHECK_S: Final = 0.2
 
 if sys.platform == "win32":
     _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGBREAK)
-
-    def _start(command: Sequence[str], **options: Any) -> "subprocess.Popen[bytes]":
-        # A hidden console, since each child of a process without a console would open a window.
-        hidden = subprocess.CREATE_NO_WINDOW
-        try:
-            flags = hidden | subprocess.CREATE_BREAKAWAY_FROM_JOB
-            return subprocess.Popen(command, creationflags=flags, **options)
-        except PermissionError:
-            # This process is in a job that can't be left, as on some CI services.
-            return subprocess.Popen(command, creationflags=hidden, **options)
-
 else:
     _STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGHUP)
-
-    def _start(command: Sequence[str], **options: Any) -> "subprocess.Popen[bytes]":
-        return subprocess.Popen(command, start_new_session=True, **options)
 
 
 @contextmanager
@@ -59,4 +45,4 @@ def start_detached(command: Sequence[str]) -> "subprocess.Popen[bytes]":
     Its standard input is a pipe. So is its standard output, which also carries its errors.
     """
     pipe = subprocess.PIPE
-    return _start(command, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT)
+    return children.start_independent(command, stdin=pipe, stdout=pipe, stderr=subprocess.STDOUT)

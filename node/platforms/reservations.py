@@ -44,7 +44,7 @@ if sys.platform == "win32":
             raise OSError(errno.EADDRINUSE, "Address already in use") from None
 
 else:
-    import fcntl
+    from . import files
 
     @contextlib.contextmanager
     def _named(name: str) -> Iterator[None]:
@@ -59,7 +59,7 @@ else:
             return
         import tempfile
 
-        directory = Path(tempfile.gettempdir()) / f"clustrio-locks-{os.getuid()}"
+        directory = Path(tempfile.gettempdir()) / f"clustrio-locks{files.user_suffix()}"
         directory.mkdir(mode=0o700, exist_ok=True)
         with _locked(directory / name, os.O_CREAT | os.O_NOFOLLOW):
             yield
@@ -68,12 +68,12 @@ else:
     def _locked(path: Path, flags: int) -> Iterator[None]:
         descriptor, owner = os.open(path, os.O_RDONLY | flags, 0o600), os.getpid()
         try:
-            fcntl.flock(descriptor, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            files.try_lock(descriptor)
             yield
         finally:
             if os.getpid() == owner:
                 # Closing doesn't release the lock if a forked child has the descriptor.
-                fcntl.flock(descriptor, fcntl.LOCK_UN)
+                files.unlock(descriptor)
             os.close(descriptor)
 
     def locked_directory(path: Path) -> contextlib.AbstractContextManager[None]:

@@ -3,6 +3,7 @@
 import contextlib
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -52,8 +53,6 @@ if sys.platform == "win32":
         return code - (1 << 32) if code >= 1 << 31 else code
 
 else:
-    import shlex
-
     _ENDING: Final = (signal.SIGTERM, signal.SIGHUP)
     _FROM_KEYBOARD: Final = (signal.SIGINT, signal.SIGQUIT)
     _FORWARDED: Final = (*_FROM_KEYBOARD, *_ENDING, signal.SIGUSR1, signal.SIGUSR2)
@@ -83,6 +82,11 @@ else:
 def join(words: Iterable[str]) -> str:
     """Return a command line that the user can paste into their shell."""
     return " ".join(map(quote, words))
+
+
+def split(text: str) -> list[str]:
+    """Split a command line into arguments. On Windows, backslashes are part of paths."""
+    return shlex.split(text.replace("\\", "\\\\") if sys.platform == "win32" else text)
 
 
 @contextlib.contextmanager

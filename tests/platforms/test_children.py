@@ -18,6 +18,11 @@ pytestmark = pytest.mark.slow
 
 _PYTHON = (sys.executable, "-I", "-S", "-c")
 _ECHO = "import os\nwhile data := os.read(0, 1): os.write(1, data)"
+_WITHOUT_MAIN_THREAD = """
+import ctypes, os, threading
+threading.Thread(target=lambda: (os.read(0, 1), os._exit(0))).start()
+ctypes.CDLL(None).pthread_exit(None)
+"""
 _WITH_GRANDCHILD = """
 import subprocess, sys, time
 print(subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"]).pid, flush=True)
@@ -27,13 +32,26 @@ time.sleep(600)
 
 def test_a_paused_child_continues_after_resume() -> None:
     with children.start([*_PYTHON, _ECHO], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+        assert child.stdin is not None
+        assert child.stdout is not None
         children.pause(child.pid)
+        with child.stdin:
+            child.stdin.write(b"x")
         with pytest.raises(subprocess.TimeoutExpired):
-            child.communicate(b"x", timeout=0.3)
+            child.wait(0.3)
         assert children.is_alive(child.pid)
         children.resume(child.pid)
-        assert child.communicate(timeout=PATIENCE_S)[0] == b"x"
+        assert child.stdout.read() == b"x"
     assert not children.is_alive(child.pid)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports such a process as a zombie")
+def test_a_process_is_alive_until_its_last_thread_has_exited() -> None:
+    with children.start([*_PYTHON, _WITHOUT_MAIN_THREAD], stdin=subprocess.PIPE) as child:
+        wait_for(lambda: psutil.Process(child.pid).status() == psutil.STATUS_ZOMBIE)
+        assert children.is_alive(child.pid)
+        children.kill(child.pid)
+        wait_for(lambda: not children.is_alive(child.pid))
 
 
 def test_descendants_are_killed_with_a_child() -> None:

@@ -7,7 +7,7 @@ from typing import Protocol
 
 from attrs import frozen
 
-from ...node.platforms import children
+from ...node.platforms import shell
 from .errors import LocalServerError
 from .scripted import ScriptedReply
 from .shape import NodePlan
@@ -65,7 +65,7 @@ def command_words(server: Command | None) -> tuple[str, ...] | None:
     """Split and validate the command of an external server. None stands for Clustrio."""
     if server is None:
         return None
-    words = children.split_command(server) if isinstance(server, str) else list(server)
+    words = shell.split(server) if isinstance(server, str) else list(server)
     if not words:
         raise LocalServerError("the server's command is empty")
     if shutil.which(words[0]) is None:
