@@ -73,7 +73,7 @@ PLANTED = {
     "system_calls": ("node/runtime/a.py", "import os\nos.fsync(1)\n", "os.fsync uses the system"),
     "system_calls, from": ("node/runtime/a.py", "from time import sleep\nsleep(1)\n", "time.sleep"),
     "system_calls, path": ("node/runtime/a.py", "import os.path\nos.path.isdir('a')\n", "isdir"),
-    "system_calls, open": ("node/runtime/a.py", "open('a').read()\n", "open uses the system"),
+    "system_calls, open": ("node/runtime/a.py", "open('a', 'rb')\n", "open uses the system"),
     "built_in_modules": (
         "node/modules/a.py",
         "from .b import c\nfrom ...extension import d\nfrom ...extension.unstable import e\n"

@@ -12,6 +12,7 @@ import pytest
 
 from clustrio.node.core import IS_COMPILED
 from clustrio.node.persistence.aof_buffer import AofBuffer
+from clustrio.node.platforms import polling
 from clustrio.node.runtime.clients.dataplane import DataPlane
 
 from ..support.raw import encode_command
@@ -62,6 +63,7 @@ def follow(node: MemoryNode) -> None:
 
 
 @pytest.mark.skipif(not IS_COMPILED, reason="the plain core takes another path")
+@pytest.mark.skipif(polling.NAME != "epoll", reason="the README lists the path with epoll")
 @pytest.mark.parametrize("name", ["GET", "SET"])
 def test_the_readme_lists_the_path(name: str) -> None:
     node = MemoryNode()

@@ -67,6 +67,8 @@ async def test_a_new_port_is_served_and_the_old_one_is_not(tmp_path: Path) -> No
         assert await config_set(stream, "port", str(first)) == b"+OK\r\n"
         assert await answers(first)
         kept = await trio.open_tcp_stream("127.0.0.1", first)
+        # Closing a listener resets the connections that it hasn't accepted yet.
+        assert await ask(kept, b"PING\r\n", 7) == b"+PONG\r\n"
         assert await config_set(stream, "port", str(second)) == b"+OK\r\n"
         assert await answers(second)
         assert not await answers(first)
