@@ -10,7 +10,7 @@ from contextlib import closing, contextmanager
 import pytest
 
 from clustrio import Server
-from clustrio.node.platforms import users
+from clustrio.node.platforms import USES_LINUX_FEATURES, users
 from clustrio.tools.common.wire import Caller, Wire
 from clustrio.tools.up import cli
 
@@ -64,6 +64,10 @@ def test_other_processes_of_the_owner_are_admitted() -> None:
 
 @pytest.mark.posix
 @_as_root
+@pytest.mark.skipif(
+    not USES_LINUX_FEATURES,
+    reason="on Linux, psutil can't list connections while the process has an unreadable file open",
+)
 def test_the_owner_is_admitted_while_the_program_acts_as_another_user() -> None:
     with Server() as server, closing(Caller(server.port)) as first, socket.socket() as second:
         # The other user may not be able to read the modules that the first request imports.
