@@ -9,7 +9,9 @@ It does no I/O. Strings are `str`; bytes that aren't valid UTF-8 become surrogat
 
 from __future__ import annotations
 
+import codecs
 from collections.abc import Sequence
+from contextlib import suppress
 from enum import Enum
 from typing import Final
 
@@ -73,6 +75,15 @@ class CommandLineError(ConfigError):
 def text_from(data: bytes) -> str:
     """Decode bytes losslessly, using surrogate escapes for invalid UTF-8."""
     return data.decode("utf-8", "surrogateescape")
+
+
+def without_byte_order_mark(data: bytes) -> bytes:
+    """Return a text file as plain UTF-8. Windows PowerShell's `>`, for example, writes UTF-16."""
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        # Otherwise, the file is binary and starts with these bytes by chance.
+        with suppress(UnicodeDecodeError):
+            return data.decode("utf-16").encode()
+    return data.removeprefix(codecs.BOM_UTF8)
 
 
 def bytes_from(text: str) -> bytes:
@@ -261,4 +272,4 @@ def is_plain_path(path: str) -> bool:
 
 def passwords_in(text: bytes) -> list[bytes]:
     """Return the passwords in a password file: every line that isn't blank."""
-    return [line for line in text.splitlines() if line.strip()]
+    return [line for line in without_byte_order_mark(text).splitlines() if line.strip()]

@@ -214,7 +214,13 @@ for _ in range(50):
 
         The signal wakes trio, but doesn't interrupt a blocking call such as `time.sleep`.
         """
-        event, _ = _windows_objects.create_event(_stop_event(os.getpid()))
+        try:
+            event, is_new = _windows_objects.create_event(_stop_event(os.getpid()))
+        except PermissionError:
+            is_new = False
+        if not is_new:
+            # Another user has taken the name. They must not be able to stop this process.
+            return
 
         def relay() -> None:
             while True:

@@ -2,7 +2,8 @@
 
 All client sockets are registered in one `Poller`, and a single trio task waits for the poller. This
 saves a task switch per request (see `runtime/clients/dataplane.py`). Events are level-triggered. A
-socket must be removed with `forget` before it is closed.
+socket must be removed with `forget` before it is closed. Trio must not wait for a socket that is
+being watched, so use `sockets.send_all` to send to it.
 
 On Linux, the poller is an epoll descriptor, which trio can wait for and the compiled core can read
 directly. Other systems use `poll` or Winsock's `select`, and a thread waits while trio sleeps.

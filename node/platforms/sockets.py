@@ -44,6 +44,8 @@ if sys.platform == "win32":
 
     _PLACEHOLDER_FAMILY: Final = socket.AF_INET
     _SEND_MAX_BYTES: Final = 1 << 30
+    _SEND_RETRY_S: Final = 0.001
+    _SEND_PIECE_BYTES: Final = 4 << 20
 
     def _checked(result: int) -> int:
         if result < 0:
@@ -56,12 +58,33 @@ if sys.platform == "win32":
         received = _checked(winsock.recv(ctypes.c_size_t(descriptor), buffer, size, 0))
         return ctypes.string_at(buffer, received)
 
-    def write(descriptor: int, data: bytes, /) -> int:
+    def write(descriptor: int, data: bytes | memoryview, /) -> int:
         """Send to a socket's descriptor, like `os.write`."""
         size = min(len(data), _SEND_MAX_BYTES)
         return _checked(winsock.send(ctypes.c_size_t(descriptor), bytes(data), size, 0))
 
     close = socket.close
+
+    async def send_all(stream: trio.abc.SendStream, data: bytes | memoryview) -> None:
+        """Send to a stream whose socket a poller may be watching, like `stream.send_all`.
+
+        If a socket is polled twice at the same time, Windows can report an event to the wrong
+        poll, and the other one misses it. So retry after a pause instead of letting trio poll.
+        """
+        if not isinstance(stream, trio.SocketStream):
+            await stream.send_all(data)
+            return
+        await trio.lowlevel.checkpoint()
+        sent = 0
+        while sent < len(data):
+            if (descriptor := stream.socket.fileno()) < 0:
+                raise trio.ClosedResourceError("the socket was closed")
+            try:
+                sent += write(descriptor, data[sent : sent + _SEND_PIECE_BYTES])
+            except BlockingIOError:
+                await trio.sleep(_SEND_RETRY_S)
+            except OSError as failure:
+                raise trio.BrokenResourceError(f"socket connection broken: {failure}") from failure
 
     def open_pair() -> tuple[socket.socket, socket.socket]:
         """Return two sockets that are connected to each other."""
@@ -153,6 +176,10 @@ else:
     read = os.read
     write = os.write
     close = os.close
+
+    async def send_all(stream: trio.abc.SendStream, data: bytes | memoryview) -> None:
+        """Send to a stream whose socket a poller may be watching, like `stream.send_all`."""
+        await stream.send_all(data)
 
     def open_pair() -> tuple[socket.socket, socket.socket]:
         """Return two sockets that are connected to each other."""

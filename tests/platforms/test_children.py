@@ -9,7 +9,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from clustrio.node.platforms import children, reservations
+from clustrio.node.platforms import children, launching, reservations
+from clustrio.tools.local.forks import forge
 from clustrio.tools.local.ports import HOST, reserve_port
 
 from ..support.waiting import PATIENCE_S, wait_for
@@ -109,3 +110,31 @@ def test_a_port_that_listens_on_all_addresses_is_not_free() -> None:
         reservations.reserved_port(HOST, listener.getsockname()[1]),
     ):
         pass
+
+
+def test_a_stop_event_that_someone_else_has_created_is_ignored() -> None:
+    """Otherwise, another user could stop a server, or keep it from starting."""
+    if sys.platform != "win32":
+        pytest.skip("only Windows has stop events")
+    program = """
+import os, threading
+from clustrio.node.platforms import _windows_objects, children
+_windows_objects.create_event(children._stop_event(os.getpid()))
+children.accept_stop_requests()
+assert threading.active_count() == 1
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_a_launched_module_keeps_importing_from_its_first_directory(tmp_path: Path) -> None:
+    """A node changes to its data directory, whose files must never be imported."""
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data" / "wanted.py").write_bytes(b"CODE = 1")
+    (tmp_path / "wanted.py").write_bytes(b"CODE = 7")
+    main = b"import os\ndef main(): os.chdir('data'); import wanted; return wanted.CODE"
+    (tmp_path / "program.py").write_bytes(main)
+    with pytest.MonkeyPatch.context() as patch, open(os.devnull, "r+b") as null:
+        patch.setattr(launching, "USES_LINUX_FEATURES", False)
+        patch.delenv("PYTHONSAFEPATH", raising=False)
+        child = forge.start("program", [], [null.fileno()] * 3, directory=tmp_path)
+    assert child.wait(PATIENCE_S) == 7

@@ -9,10 +9,13 @@ from pathlib import Path
 import pytest
 
 from clustrio.node.config import Config, ConfigError
+from clustrio.node.config.syntax import passwords_in
+from clustrio.node.dispatch.acl.userfile import read_users_untrusted
 from clustrio.node.errors import CommandError
 from clustrio.node.formats.manifest import ManifestError, decode_manifest_untrusted
 from clustrio.node.platforms import files
 from clustrio.node.runtime.system.config_files import DiskFiles
+from clustrio.node.runtime.system.credential_files import WatchedSecrets
 
 _CREATE = os.O_RDWR | os.O_CREAT | os.O_TRUNC
 _SPECIAL_NAMES = [
@@ -171,3 +174,23 @@ def test_macos_falls_back_on_fsync_only_without_full_syncs(
     except OSError:
         calls.append("error")
     assert calls == {0: [51], errno.ENOTSUP: [51, "fsync"], errno.EIO: [51, "error"]}[code]
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16-le", "utf-16-be"])
+def test_files_from_powershell_and_notepad_can_be_read(tmp_path: Path, encoding: str) -> None:
+    def encoded(text: str) -> bytes:
+        return f"\ufeff{text}\r\n".encode(encoding)
+
+    (tmp_path / "redis.conf").write_bytes(encoded("requirepass s\xe9cret"))
+    (tmp_path / "secret").write_bytes(encoded("s" * 32))
+    config = Config()
+    config.load(DiskFiles().read(str(tmp_path / "redis.conf")))
+    assert config.requirepass == "s\xe9cret"
+    assert passwords_in(encoded("s\xe9cret")) == ["s\xe9cret".encode()]
+    assert [*read_users_untrusted(encoded("user app on"), b"", opens_channels=False)] == [b"app"]
+    config.put(Config.cluster_secret_file, str(tmp_path / "secret"))
+    assert WatchedSecrets(config).read() == ("s" * 32,)
+
+
+def test_a_binary_password_is_not_mistaken_for_utf_16() -> None:
+    assert passwords_in(b"\xff\xfeodd") == [b"\xff\xfeodd"]

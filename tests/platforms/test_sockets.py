@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 import trio
+import trio.testing
 
 from clustrio.node.platforms import sockets
 from clustrio.node.runtime.clients.listeners import CannotListenError, open_unix_listener
@@ -106,3 +107,34 @@ async def test_a_child_inherits_sockets() -> None:
         async with child.stdout as output:
             assert b"".join([each async for each in output]).strip() == b"hello"
         assert await child.wait() == 0
+
+
+async def test_trio_does_not_poll_a_watched_socket_on_windows() -> None:
+    """Windows would give the events of the data plane's poll to trio's, and vice versa."""
+    ours, theirs = (
+        trio.SocketStream(trio.socket.from_stdlib_socket(each)) for each in sockets.open_pair()
+    )
+    data, received = bytes(range(256)) * 100_000, bytearray()
+    async with ours, theirs, trio.open_nursery() as nursery:
+        nursery.start_soon(sockets.send_all, ours, data)
+        await trio.testing.wait_all_tasks_blocked()
+        if sys.platform == "win32":
+            assert trio.lowlevel.current_statistics().io_statistics.tasks_waiting_write == 0
+        while len(received) < len(data):
+            received += await theirs.receive_some(1 << 20)
+    assert received == data
+
+
+async def test_sending_fails_like_trio_once_an_end_is_closed() -> None:
+    own, peer = sockets.open_pair()
+    peer.close()
+    async with trio.SocketStream(trio.socket.from_stdlib_socket(own)) as stream:
+        with pytest.raises(trio.BrokenResourceError):
+            await _send_forever(stream)
+    with pytest.raises(trio.ClosedResourceError):
+        await sockets.send_all(stream, b"!")
+
+
+async def _send_forever(stream: trio.SocketStream) -> None:
+    while True:
+        await sockets.send_all(stream, b"!")

@@ -6,7 +6,7 @@ an operator can fix them in one go. Error messages never contain secrets.
 
 from collections.abc import Callable, Iterable
 
-from ...config.syntax import bytes_from, passwords_in
+from ...config.syntax import bytes_from, passwords_in, without_byte_order_mark
 from .selectors import RuleError, UnknownNameError, has_blanks
 from .users import UnmatchedParenthesisError, User, hash_password, merge_selector_words
 
@@ -56,7 +56,7 @@ def read_users_untrusted(text: bytes, path: bytes, *, opens_channels: bool) -> d
     """Parse the users in a file. Raise UserFileError if the file is invalid."""
     users: dict[bytes, User] = {}
     mistakes: list[bytes] = []
-    for number, raw in enumerate(text.split(b"\n"), start=1):
+    for number, raw in enumerate(without_byte_order_mark(text).split(b"\n"), start=1):
         line = raw.strip(_BLANKS)
         if line and not line.startswith(b"#"):
             place = b"%b:%d" % (path, number)

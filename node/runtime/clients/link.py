@@ -149,7 +149,7 @@ class Link:
     async def send_rest(self, data: bytes) -> None:
         """Send the data that `send_now` couldn't."""
         try:
-            await self._stream.send_all(data)
+            await sockets.send_all(self._stream, data)
         except (trio.BrokenResourceError, trio.ClosedResourceError):
             return  # There will be no replies.
 

@@ -171,7 +171,7 @@ class SlotLink:
         try:
             for part in slices_of(data):
                 with trio.fail_after(ANSWER_MAX_S):
-                    await self._stream.send_all(part)
+                    await sockets.send_all(self._stream, part)
         except trio.TooSlowError:
             raise LinkLostError("The target is not reading") from None
         except (trio.BrokenResourceError, trio.ClosedResourceError):

@@ -82,7 +82,7 @@ class _Wire:
                 # Other tasks may add more data while this one is sending.
                 while self._unsent:
                     data, self._unsent = self._unsent, b""
-                    await self._stream.send_all(data)
+                    await sockets.send_all(self._stream, data)
 
     def send_now(self, data: bytes) -> None:
         """Send bytes without blocking. If a task is sending, queue them behind its data."""

@@ -4,7 +4,7 @@ import contextlib
 import os
 from typing import Final
 
-from ...config.syntax import text_from
+from ...config.syntax import text_from, without_byte_order_mark
 from ...platforms import files
 from .disk import Disk
 
@@ -16,7 +16,7 @@ class DiskFiles:
 
     def read(self, path: str) -> str:
         """Return the contents of a file, preserving invalid UTF-8."""
-        return text_from(files.read_bytes(path))
+        return text_from(without_byte_order_mark(files.read_bytes(path)))
 
     def glob(self, pattern: str) -> list[str]:
         """Return the matching paths, sorted."""

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from ...config import Config
 from ...config.directive import RefusedError
-from ...config.syntax import ConfigError, text_from
+from ...config.syntax import ConfigError, text_from, without_byte_order_mark
 from ...dispatch.acl.accounts import Accounts
 from ...dispatch.acl.userfile import Hashes, UserFileError, read_passwords
 from ...machine import Machine
@@ -107,7 +107,7 @@ class WatchedSecrets:
     def read(self) -> tuple[str, ...]:
         """Return the secrets in the file, of which there must be at least one."""
         path = self._config.cluster_secret_file
-        words = [text_from(word) for word in read_file(path).split()]
+        words = [text_from(word) for word in without_byte_order_mark(read_file(path)).split()]
         try:
             secrets = Config.cluster_secret.parse(words, ())
         except RefusedError as refused:

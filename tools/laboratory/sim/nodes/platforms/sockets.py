@@ -7,6 +7,7 @@ from ......node.platforms.sockets import (
     is_absent_address,
     is_plain,
     resolve,
+    send_all,
     set_no_delay,
     tune,
 )
@@ -33,6 +34,7 @@ __all__ = [
     "raise_descriptor_limit",
     "read",
     "resolve",
+    "send_all",
     "set_no_delay",
     "tune",
     "write",
