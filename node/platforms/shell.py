@@ -43,6 +43,14 @@ if sys.platform == "win32":
         interpreter = os.environ.get("COMSPEC", "cmd.exe")
         return f'"{interpreter}" /d /s /c "{join([os.path.normpath(program), *words[1:]])}"'
 
+    def untrusted_command_line(words: Sequence[str]) -> Sequence[str]:
+        """Like `command_line`, for arguments that must not be able to run other commands."""
+        line = command_line(words)
+        if not isinstance(line, str):
+            return line
+        # There is no reliable way to escape these characters for a batch file.
+        return command_line([words[0], *(re.sub(r'["%!\0-\x1f]', "_", each) for each in words[1:])])
+
     def _has_reached_children(number: int) -> bool:
         return True
 
@@ -64,6 +72,8 @@ else:
     def command_line(words: Sequence[str]) -> Sequence[str]:
         """Return what to pass to `Popen` so that it finds the same program as a shell would."""
         return words
+
+    untrusted_command_line = command_line
 
     def _has_reached_children(number: int) -> bool:
         """Return whether a signal came from the terminal, which also sends it to the children."""

@@ -2,13 +2,17 @@
 
 import json
 import os
+import re
 import subprocess
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
 from clustrio.node.platforms import children, shell
+from clustrio.tools.local.ports import reserve_port
+from clustrio.tools.local.sentinel import SENTINEL
 
 from ..support.waiting import wait_for
 
@@ -47,3 +51,25 @@ def test_the_command_ends_if_clustrio_run_is_killed() -> None:
         pid = int(process.stdout.readline())
         process.kill()
     wait_for(lambda: not children.is_alive(pid))
+
+
+def test_a_sentinel_event_cannot_run_commands_through_a_script(tmp_path: Path) -> None:
+    script, output = tmp_path / "notify.cmd", tmp_path / "events"
+    text = "@echo %2 >>events\n" if sys.platform == "win32" else '#!/bin/sh\necho "$2" >>events\n'
+    script.write_text(text, encoding="utf-8")
+    script.chmod(0o755)
+    name = "'a\"&md,hacked&\"%OS%'"
+    with ExitStack() as stack:
+        reserved = reserve_port()
+        stack.callback(reserved.release)
+        (tmp_path / "sentinel.conf").write_text(
+            f"port {reserved.port}\nbind 127.0.0.1\nsentinel monitor {name} 127.0.0.1 1 1\n"
+            f"sentinel notification-script {name} '{script}'\n",
+            encoding="utf-8",
+        )
+        words = [*SENTINEL, "sentinel.conf", "--sentinel"]
+        stack.callback(stack.enter_context(children.start(words, directory=tmp_path)).kill)
+        hacked = tmp_path / "hacked"
+        wait_for(lambda: hacked.exists() or (output.exists() and b"\n" in output.read_bytes()))
+    assert not hacked.exists()
+    assert re.search(r"master a.&md,hacked&..OS. 127.0.0.1 1", output.read_text("utf-8"))

@@ -20,6 +20,7 @@ from ...node.config.syntax import bytes_from
 from ...node.dispatch.registry import declared, replace_declared
 from ...node.features.pubsub import PubSub
 from ...node.persistence.files import NoFiles
+from ...node.platforms import shell
 from ...node.runtime.live_settings import ServerConfigFile
 from ...node.runtime.server import Server
 from ...node.runtime.system.clock import set_clock
@@ -208,7 +209,8 @@ class SentinelServer(Server):
         # Windows ignores start_new_session, but trio's annotations don't allow it there.
         options: dict[str, Any] = {"stdin": subprocess.DEVNULL, "start_new_session": True}
         try:
-            process = await trio.lowlevel.open_process(order.words, **options)
+            command = shell.untrusted_command_line(order.words)
+            process = await trio.lowlevel.open_process(command, **options)
         except OSError:
             self.step(messages.ScriptEnded(order.job_id, 0, _NOT_STARTED))
             return
