@@ -112,10 +112,9 @@ def test_a_port_that_listens_on_all_addresses_is_not_free() -> None:
         pass
 
 
+@pytest.mark.skipif(sys.platform != "win32", reason="only Windows has stop events")
 def test_a_stop_event_that_someone_else_has_created_is_ignored() -> None:
     """Otherwise, another user could stop a server, or keep it from starting."""
-    if sys.platform != "win32":
-        pytest.skip("only Windows has stop events")
     program = """
 import os, threading
 from clustrio.node.platforms import _windows_objects, children
