@@ -37,7 +37,7 @@ def test_calls_are_not_made(tmp_path: Path) -> None:
             return os.mkdir, (target,)
 
     data = pickle.dumps(Attack())
-    assert outline(data, 10_000) == {"call": "posix.mkdir", "arguments": [target]}
+    assert outline(data, 10_000) == {"call": f"{os.mkdir.__module__}.mkdir", "arguments": [target]}
     assert "REDUCE" in disassemble(data)
     assert not Path(target).exists()
 

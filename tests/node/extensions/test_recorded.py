@@ -16,7 +16,7 @@ _RECORDED = Path(__file__).parent / "replies"
 def test_replies_are_equal(module: str, protocol: int) -> None:
     node = MemoryNode()
     node.call("HELLO", protocol)
-    for line in (_RECORDED / f"{module}.jsonl").read_text().splitlines():
+    for line in (_RECORDED / f"{module}.jsonl").read_text(encoding="utf-8").splitlines():
         recorded = json.loads(line)
         reply = node.receive(shlex.split(recorded["request"]))
         assert reply.decode("latin-1") == recorded[f"resp{protocol}"], recorded["request"]

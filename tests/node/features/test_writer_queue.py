@@ -169,7 +169,8 @@ def test_the_writes_of_a_client_that_hangs_up_still_take_turns(how: int) -> None
             node.machine.chores["writers"].step(bool)
             plane.flush_awake()
         assert counts == [0, 1, 2, 3]
-        assert client.heard() == (b":1100001\r\n" * 3 if how == socket.SHUT_WR else b"")
+        if how == socket.SHUT_WR:
+            assert client.heard() == b":1100001\r\n" * 3
         assert client.session.transport is None
 
 

@@ -13,7 +13,7 @@ import pytest
 from ...harness import MemoryNode
 
 _FILE = Path(__file__).parents[1] / "replies" / "valkey-json-1.0.jsonl"
-RECORDED = [json.loads(line) for line in _FILE.read_text().splitlines()]
+RECORDED = [json.loads(line) for line in _FILE.read_text(encoding="utf-8").splitlines()]
 #: What RedisJSON does in another way, and requests that show it, by protocol.
 DIFFERENCES: Mapping[str, Mapping[int, Sequence[str]]] = {
     "errors have other texts": {

@@ -18,7 +18,7 @@ from ...harness import MemoryNode
 pytest.importorskip("numpy")
 
 _FILE = Path(__file__).parents[1] / "replies" / "redisearch-2.6.37.jsonl"
-RECORDED = [json.loads(line) for line in _FILE.read_text().splitlines()]
+RECORDED = [json.loads(line) for line in _FILE.read_text(encoding="utf-8").splitlines()]
 #: What the recorded requests call their vectors.
 VECTORS = {
     "@EAST": struct.pack("<2f", 1, 0),
