@@ -144,8 +144,11 @@ if sys.platform == "win32":
             if source is not None:
                 await opened.bind((source, 0))
             await opened.connect((host, port))
-        except BaseException:
+        except BaseException as failure:
             opened.close()
+            # trio doesn't know Winsock's codes, and describes even a refusal as "Unknown error".
+            if isinstance(failure, OSError) and failure.errno and not failure.winerror:
+                raise ctypes.WinError(failure.errno) from None
             raise
         return trio.SocketStream(opened)
 
