@@ -4,6 +4,8 @@ import subprocess
 import sys
 from typing import Final
 
+from ..support.platforms import IS_WINDOWS
+
 #: Large, and either for tools and tests, or for a feature that loads them when it is first used.
 _NOT_AT_START: Final = (
     *("asyncio", "concurrent.futures", "email", "http", "hypothesis", "json", "lupa"),
@@ -13,6 +15,7 @@ _NOT_AT_START: Final = (
     *("clustrio.tools", "clustrio.tests"),
     *("clustrio.gossip.planner", "clustrio.node.planning", "clustrio.slots.planner.rules"),
 )
+_LOADED_BY_TRIO: Final = ["asyncio", "concurrent.futures"] if IS_WINDOWS else []
 _PROGRAM: Final = """
 import sys
 import clustrio.node.__main__
@@ -27,4 +30,4 @@ def test_a_start_loads_nothing_that_can_wait() -> None:
         [sys.executable, "-c", _PROGRAM], capture_output=True, text=True, check=True, timeout=60
     ).stdout.split()
     assert "clustrio.node.commands.strings" in loaded
-    assert [name for name in _NOT_AT_START if name in loaded] == []
+    assert [name for name in _NOT_AT_START if name in loaded] == _LOADED_BY_TRIO

@@ -17,6 +17,7 @@ from clustrio.tools.cache.servers import parsed
 from clustrio.tools.common import web
 
 from ..node.harness import MemoryNode
+from ..support.platforms import IS_WINDOWS
 from ..support.raw import encode_command
 
 _SECRET = "a-good-and-long-secret"
@@ -56,7 +57,8 @@ def test_the_token_is_not_an_argument_of_the_browser(
     (file,) = tmp_path.iterdir()
     assert opened == [file.as_uri()]
     assert url in file.read_text()
-    assert stat.S_IMODE(file.stat().st_mode) == 0o600
+    # Windows has no modes. The file inherits the permissions of the user's temporary directory.
+    assert IS_WINDOWS or stat.S_IMODE(file.stat().st_mode) == 0o600
 
 
 def test_escape_sequences_do_not_reach_the_terminal(capsys: pytest.CaptureFixture[str]) -> None:

@@ -63,9 +63,10 @@ def _serve(plane: DataPlane, *requests: tuple[Client, bytes]) -> None:
 
 def _drain(plane: DataPlane, client: Client) -> bytes:
     """Run passes until nothing is left to do, and return the client's output."""
-    output = client.heard()
-    while plane.serve_until(0):
-        output += client.heard()
+    output = b""
+    # A TCP socket, as on Windows, may have to be read several times before its peer can write.
+    while (data := client.heard()) or plane.serve_until(0):
+        output += data
     return output
 
 

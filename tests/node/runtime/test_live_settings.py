@@ -15,6 +15,7 @@ from clustrio.node.runtime.live_settings import (
 )
 from clustrio.node.runtime.server import Server
 
+from ...support.platforms import IS_LINUX
 from ...support.raw import encode_command
 from ..clustered import node_serving
 from ..harness import MemoryNode
@@ -167,7 +168,7 @@ async def test_a_watcher_is_sent_what_others_run(tmp_path: Path) -> None:
             await ask(stream, b"PING\r\n", 7)
         line = await ask(watcher, b"", 10)
         assert line.endswith(b'"PING"\r\n')
-        assert b" [0 unix:" in line
+        assert (b" [0 unix:" if IS_LINUX else b" [0 127.0.0.1:") in line
 
 
 async def test_facts_and_traffic_of_a_real_server(tmp_path: Path) -> None:

@@ -41,10 +41,15 @@ def make_server(tmp_path: Path, *lines: str, disk: Disk | None = None) -> Server
 @asynccontextmanager
 async def running(tmp_path: Path, *lines: str, disk: Disk | None = None) -> AsyncIterator[Server]:
     server = make_server(tmp_path, *lines, disk=disk)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(server.run)
-        yield server
-        server.request_stop()
+    try:
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(server.run)
+            yield server
+            server.request_stop()
+    finally:
+        # If a test fails, the server is cancelled. Its ResourceWarning would fail a later test.
+        for listener in server.listeners:
+            listener.close()
 
 
 async def ask(stream: trio.SocketStream, data: bytes, length: int) -> bytes:

@@ -90,7 +90,8 @@ async def test_a_slot_link_waits_only_while_the_target_reads(clock: MockClock) -
             await link.send(data)
         clock.autojump_threshold = 0
         with pytest.raises(LinkLostError, match="is not reading"):
-            await link.send(data)
+            # A pair of TCP sockets, as on Windows, can buffer all of `data`.
+            await link.send(data * 8)
     plane.close_all()
 
 
@@ -101,6 +102,7 @@ def test_a_client_is_not_idle_while_it_reads_a_reply() -> None:
     plane = DataPlane(node.machine)
     plane._look_at_clock = lambda: None  # type: ignore[method-assign]
     client = Client(plane)
+    client.shrink_buffers()
 
     def is_open_after_six_seconds() -> bool:
         plane.serve(plane.poller.poll(0))
