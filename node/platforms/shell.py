@@ -3,6 +3,7 @@
 import contextlib
 import os
 import re
+import shlex
 import signal
 import subprocess
 import sys
@@ -42,6 +43,14 @@ if sys.platform == "win32":
         interpreter = os.environ.get("COMSPEC", "cmd.exe")
         return f'"{interpreter}" /d /s /c "{join([os.path.normpath(program), *words[1:]])}"'
 
+    def untrusted_command_line(words: Sequence[str]) -> Sequence[str]:
+        """Like `command_line`, for arguments that must not be able to run other commands."""
+        line = command_line(words)
+        if not isinstance(line, str):
+            return line
+        # There is no reliable way to escape these characters for a batch file.
+        return command_line([words[0], *(re.sub(r'["%!\0-\x1f]', "_", each) for each in words[1:])])
+
     def _has_reached_children(number: int) -> bool:
         return True
 
@@ -52,8 +61,6 @@ if sys.platform == "win32":
         return code - (1 << 32) if code >= 1 << 31 else code
 
 else:
-    import shlex
-
     _ENDING: Final = (signal.SIGTERM, signal.SIGHUP)
     _FROM_KEYBOARD: Final = (signal.SIGINT, signal.SIGQUIT)
     _FORWARDED: Final = (*_FROM_KEYBOARD, *_ENDING, signal.SIGUSR1, signal.SIGUSR2)
@@ -65,6 +72,8 @@ else:
     def command_line(words: Sequence[str]) -> Sequence[str]:
         """Return what to pass to `Popen` so that it finds the same program as a shell would."""
         return words
+
+    untrusted_command_line = command_line
 
     def _has_reached_children(number: int) -> bool:
         """Return whether a signal came from the terminal, which also sends it to the children."""
@@ -83,6 +92,11 @@ else:
 def join(words: Iterable[str]) -> str:
     """Return a command line that the user can paste into their shell."""
     return " ".join(map(quote, words))
+
+
+def split(text: str) -> list[str]:
+    """Split a command line into arguments. On Windows, backslashes are part of paths."""
+    return shlex.split(text.replace("\\", "\\\\") if sys.platform == "win32" else text)
 
 
 @contextlib.contextmanager

@@ -9,7 +9,8 @@ from pathlib import Path
 import psutil
 import pytest
 
-from clustrio.node.platforms import children, reservations
+from clustrio.node.platforms import children, launching, reservations
+from clustrio.tools.local.forks import forge
 from clustrio.tools.local.ports import HOST, reserve_port
 
 from ..support.waiting import PATIENCE_S, wait_for
@@ -18,6 +19,11 @@ pytestmark = pytest.mark.slow
 
 _PYTHON = (sys.executable, "-I", "-S", "-c")
 _ECHO = "import os\nwhile data := os.read(0, 1): os.write(1, data)"
+_WITHOUT_MAIN_THREAD = """
+import ctypes, os, threading
+threading.Thread(target=lambda: (os.read(0, 1), os._exit(0))).start()
+ctypes.CDLL(None).pthread_exit(None)
+"""
 _WITH_GRANDCHILD = """
 import subprocess, sys, time
 print(subprocess.Popen([sys.executable, "-c", "import time; time.sleep(600)"]).pid, flush=True)
@@ -27,13 +33,26 @@ time.sleep(600)
 
 def test_a_paused_child_continues_after_resume() -> None:
     with children.start([*_PYTHON, _ECHO], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as child:
+        assert child.stdin is not None
+        assert child.stdout is not None
         children.pause(child.pid)
+        with child.stdin:
+            child.stdin.write(b"x")
         with pytest.raises(subprocess.TimeoutExpired):
-            child.communicate(b"x", timeout=0.3)
+            child.wait(0.3)
         assert children.is_alive(child.pid)
         children.resume(child.pid)
-        assert child.communicate(timeout=PATIENCE_S)[0] == b"x"
+        assert child.stdout.read() == b"x"
     assert not children.is_alive(child.pid)
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="only Linux reports such a process as a zombie")
+def test_a_process_is_alive_until_its_last_thread_has_exited() -> None:
+    with children.start([*_PYTHON, _WITHOUT_MAIN_THREAD], stdin=subprocess.PIPE) as child:
+        wait_for(lambda: psutil.Process(child.pid).status() == psutil.STATUS_ZOMBIE)
+        assert children.is_alive(child.pid)
+        children.kill(child.pid)
+        wait_for(lambda: not children.is_alive(child.pid))
 
 
 def test_descendants_are_killed_with_a_child() -> None:
@@ -91,3 +110,30 @@ def test_a_port_that_listens_on_all_addresses_is_not_free() -> None:
         reservations.reserved_port(HOST, listener.getsockname()[1]),
     ):
         pass
+
+
+@pytest.mark.skipif(sys.platform != "win32", reason="only Windows has stop events")
+def test_a_stop_event_that_someone_else_has_created_is_ignored() -> None:
+    """Otherwise, another user could stop a server, or keep it from starting."""
+    program = """
+import os, threading
+from clustrio.node.platforms import _windows_objects, children
+_windows_objects.create_event(children._stop_event(os.getpid()))
+children.accept_stop_requests()
+assert threading.active_count() == 1
+"""
+    subprocess.run([sys.executable, "-c", program], check=True)
+
+
+def test_a_launched_module_keeps_importing_from_its_first_directory(tmp_path: Path) -> None:
+    """A node changes to its data directory, whose files must never be imported."""
+    (tmp_path / "data").mkdir()
+    (tmp_path / "data" / "wanted.py").write_bytes(b"CODE = 1")
+    (tmp_path / "wanted.py").write_bytes(b"CODE = 7")
+    main = b"import os\ndef main(): os.chdir('data'); import wanted; return wanted.CODE"
+    (tmp_path / "program.py").write_bytes(main)
+    with pytest.MonkeyPatch.context() as patch, open(os.devnull, "r+b") as null:
+        patch.setattr(launching, "USES_LINUX_FEATURES", False)
+        patch.delenv("PYTHONSAFEPATH", raising=False)
+        child = forge.start("program", [], [null.fileno()] * 3, directory=tmp_path)
+    assert child.wait(PATIENCE_S) == 7

@@ -53,8 +53,10 @@ class Run(Cluster):
 
     def go(self, *, keeps_log: bool) -> RunOutcome:
         """Run all phases, and return the outcome."""
-        signal.signal(signal.SIGPROF, _give_up)
-        signal.setitimer(signal.ITIMER_PROF, _CPU_LIMIT_S)
+        # Windows has no such timer, but it can't run this simulator either.
+        signal.signal(signal.SIGPROF, _give_up)  # type: ignore[attr-defined,unused-ignore]
+        timer = signal.ITIMER_PROF  # type: ignore[attr-defined,unused-ignore]
+        signal.setitimer(timer, _CPU_LIMIT_S)  # type: ignore[attr-defined,unused-ignore]
         outcome = self.outcome
         with outcome.judging():
             try:
