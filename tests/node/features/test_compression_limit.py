@@ -277,15 +277,6 @@ def test_reading_all_keys_of_a_full_cache_is_cheap_and_evicts_few() -> None:
     keys = node.call("KEYS", "*")
     node.call("CONFIG", "RESETSTAT")
     node.stroll(("GET", key) for key in 3 * keys)
-    print(
-        node.codec.thaws,
-        node.codec.raw_bytes,
-        node.codec.thaw_below_bytes,
-        node.budget.used_bytes,
-        node.budget.limit_bytes,
-        node.budget.evicted_count,
-        len(keys),
-    )
     assert 0 < node.codec.compressions <= 3 * len(keys) // 10
     assert node.budget.evicted_count <= len(keys) // 50
     assert node.compression.training_count == 0
