@@ -214,6 +214,6 @@ def test_the_target_of_migrate_compresses_the_keys(original: Original) -> None:
     keys = [f"{{tag}}{number}" for number in range(_KEY_COUNT // 2)]
     with start_clustrio(*_COMPRESSING) as copy:
         for database in range(2):
-            words = ("127.0.0.1", copy.port, "", database, 60_000, "COPY", "KEYS", *keys)
+            words: Request = ("127.0.0.1", copy.port, "", database, 60_000, "COPY", "KEYS", *keys)
             _send(original.server, iter([("SELECT", database), ("MIGRATE", *words)]))
         original.check(copy)
