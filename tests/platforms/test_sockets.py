@@ -46,7 +46,7 @@ def test_two_servers_cannot_share_a_port() -> None:
 
 def test_an_address_of_another_host_is_absent() -> None:
     with pytest.raises(OSError, match=r"\d") as failure:
-        sockets.listen_tcp("192.0.2.1", 0, 1)
+        sockets.listen_tcp("203.0.113.199", 0, 1)
     assert sockets.is_absent_address(failure.value)
 
 

@@ -79,11 +79,12 @@ def test_a_function_that_is_not_simulated_fails_only_in_the_simulation() -> None
 
 
 def test_a_built_in_module_starts_no_real_thread(simulate: Simulate) -> None:
-    before = threading.active_count()
+    # Idle threads of earlier tests may exit at any time.
+    before = set(threading.enumerate())
     node = simulate(shards=1, replicas=0).owner("key")
     node.call("JSON.SET", "key", "$", "[1]")
     assert node.call("JSON.GET", "key") == b"[1]"
-    assert threading.active_count() == before
+    assert set(threading.enumerate()) <= before
 
 
 @pytest.mark.slow
