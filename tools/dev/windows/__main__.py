@@ -114,12 +114,13 @@ def main() -> int:
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     with TemporaryDirectory(prefix="clustrio-wine-") as name, ThreadPoolExecutor() as pool:
         work, environment = Path(name), Path(name, "venv")
-        _announce("setting up Wine, Python for Windows and the wheel")
+        _announce("setting up Python for Windows and the wheel")
         building = None if options.wheel else pool.submit(build, work / "dist", options.level)
         home = install_python()
+        # Start Wine after the build, or its server might exit for lack of programs.
+        wheel = building.result() if building else options.wheel.resolve()
+        _announce("setting up Wine")
         with running_wine(work, [environment / "Scripts", home, home / "Library/bin"]) as wine:
-            _announce("waiting for the wheel")
-            wheel = building.result() if building else options.wheel.resolve()
             _announce(f"installing {wheel.name}")
             _install(wine, home, wheel, environment)
             return 0 if _test(options, wine, environment) else 1

@@ -15,6 +15,8 @@ from .. import ROOT
 from ..release.building import ZIG, run
 
 VERSION: Final = "3.13"
+#: Exact versions, because a new release may call a function that Wine lacks.
+_PACKAGES: Final = (f"python=={VERSION}.15", "pip==26.2.1", "ucrt==10.0.26100.0")
 _INSTALLER: Final = "micromamba"
 _BRIDGES: Final = Path(__file__).with_name("bridges.py")
 _LIBRARY: Final = Path(__file__).with_name("bcryptprimitives.c")
@@ -48,7 +50,7 @@ def install_python() -> Path:
     lock = (ROOT / "tools/dev/locks/dev.txt").read_text()
     requirements = "\n".join(requirements_for_windows(lock))
     inputs = [requirements.encode(), _BRIDGES.read_bytes(), _LIBRARY.read_bytes()]
-    digest = sha256(b"".join(inputs)).hexdigest()[:12]
+    digest = sha256(b"".join([*inputs, *map(str.encode, _PACKAGES)])).hexdigest()[:12]
     cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "clustrio", "windows")
     home = cache / f"python-{VERSION}-{digest}"
     if home.exists():
@@ -64,7 +66,7 @@ def install_python() -> Path:
         work = Path(name)
         new, packages = work / "python", work / "python/Lib/site-packages"
         create = [_INSTALLER, "create", "--yes", "--quiet", "--channel", "conda-forge"]
-        wanted = ["--platform", "win-64", "--prefix", str(new), f"python={VERSION}", "pip"]
+        wanted = ["--platform", "win-64", "--prefix", str(new), *_PACKAGES]
         run([*create, *wanted], work, CONDA_OVERRIDE_WIN="10")
         (work / "requirements.txt").write_text(requirements)
         pip = [sys.executable, "-m", "pip", "install", "--no-compile", "--no-deps", "--upgrade"]
