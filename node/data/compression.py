@@ -41,6 +41,8 @@ _CLOSE_PART: Final = 16
 _RAW_PART: Final = 16
 _THAWED_PART: Final = 64
 _LAST_RESORT_PART: Final = 1024
+#: In a cache, values may thaw until the limit is exceeded by 1/N of `maxmemory`.
+_THAW_SLACK_PART: Final = 1024
 #: Eviction only waits for a round if the previous one freed 1/N of `maxmemory`.
 _USEFUL_PART: Final = 256
 #: Sampling stops at 1/N of `maxmemory` within these bounds, at this many values, or after looking
@@ -351,8 +353,9 @@ class Compression:
             # Leave the remaining memory to writes.
             codec.thaw_below_bytes = self._close_bytes
         else:
-            # Hot keys must also thaw in a cache that is exactly at its limit.
-            codec.thaw_below_bytes = self._maxmemory_bytes - self._overhead_bytes + 1
+            # Hot keys must also thaw in a cache that stays at its limit.
+            slack_bytes = limit_bytes // _THAW_SLACK_PART
+            codec.thaw_below_bytes = limit_bytes - self._overhead_bytes + slack_bytes
         if not limit_bytes:
             codec.raw_max_bytes = _NEVER_BYTES
         elif self._is_promising or not self._is_close:

@@ -254,7 +254,7 @@ class Eviction:
         compression, limit = self._compression, self._limit
         if compression.is_behind:
             compression.catch_up(lambda: not limit.is_exceeded or is_time_up())
-            if compression.is_behind or not limit.is_exceeded:
+            if not limit.is_exceeded or compression.is_behind:
                 return True
         target_bytes = self._kernel.keyspace.budget.limit_bytes
         return self._evict(target_bytes, is_time_up) or compression.try_harder()

@@ -189,3 +189,4 @@ class DataLoader:
             # Freed immediately: clients are waiting anyway, and the loaded data can reuse the
             # memory.
             database.clear()
+        self._machine.parts[Kernel].compression.discard_dictionary()

@@ -435,6 +435,7 @@ class FullSyncReceiver:
     def _empty(self) -> None:
         self._machine.functions.clear()
         self._empty_databases()
+        self._machine.parts[Kernel].compression.discard_dictionary()
 
     def _empty_databases(self) -> None:
         machine = self._machine

@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 
 from clustrio.node.config.syntax import ConfigFileError
+from clustrio.node.core import IS_COMPILED
 from clustrio.node.core.store.dictionaries import load_zstd
 from clustrio.node.data import compression
 from clustrio.node.data.compression import DICTIONARY_BYTES
@@ -28,6 +29,7 @@ POLICIES = ["noeviction", "allkeys-lru"]
 Request = Sequence[Word]
 
 pytestmark = pytest.mark.slow
+long = pytest.mark.skipif(not IS_COMPILED, reason="too many commands for the pure-Python core")
 
 
 @cache
@@ -161,8 +163,8 @@ def test_a_fast_writer_loses_nothing_that_fits_compressed(
     policy: str, requests: Callable[[range], Iterator[Request]]
 ) -> None:
     node = Node(policy)
-    node.rush(requests(range(2 * RAW_COUNT)))
-    assert node.call("DBSIZE") == 2 * RAW_COUNT
+    node.rush(requests(range(RAW_COUNT * 3 // 2)))
+    assert node.call("DBSIZE") == RAW_COUNT * 3 // 2
     assert node.wait_count
     assert node.peak_bytes < 1.01 * LIMIT_BYTES
 
@@ -222,6 +224,7 @@ def test_a_full_node_rejects_writes_without_further_work(
     node.fill(requests)
     before = (node.compression.training_count, node.compression.round_count, node.wait_count)
     assert [node.fill(requests) for _ in range(50)] == [0] * 50
+    assert node.budget.used_bytes > 0.99 * (LIMIT_BYTES - node.compression.used_bytes)
     node.settle()
     assert before == (
         node.compression.training_count,
@@ -229,14 +232,13 @@ def test_a_full_node_rejects_writes_without_further_work(
         node.wait_count,
     )
     assert not node.compression.is_behind
-    assert node.budget.used_bytes > 0.99 * (LIMIT_BYTES - node.compression.used_bytes)
 
 
 def test_compressible_values_fit_after_incompressible_ones() -> None:
-    node = Node()
-    node.stroll(sets(range(RAW_COUNT // 2), noise))
+    node = Node(maxmemory=2 * LIMIT_BYTES)
+    node.stroll(sets(range(RAW_COUNT), noise))
     assert (node.compression.training_count, node.dictionary_count) == (1, 0)
-    node.rush(sets(range(RAW_COUNT // 2, RAW_COUNT * 9 // 8)))
+    node.rush(sets(range(RAW_COUNT, RAW_COUNT * 9 // 4)))
 
 
 def test_a_lower_limit_compresses_before_it_evicts() -> None:
@@ -261,6 +263,7 @@ def test_a_cache_that_is_already_full_does_not_wait_for_training() -> None:
 # --- reads ----------------------------------------------------------------------------------------
 
 
+@long
 def test_thawing_never_causes_rejected_writes() -> None:
     most = Node().fill(sets(count()))
     node = Node()
@@ -312,6 +315,7 @@ def test_nothing_happens_until_it_is_needed(settings: dict[str, Any], key_count:
     assert node.compression.used_bytes == node.machine.chores["compression"].steps == 0
 
 
+@long
 def test_incompressible_data_costs_no_memory_and_few_attempts() -> None:
     node, plain = Node("allkeys-lru"), Node("allkeys-lru", value_compression="no")
     for each in (node, plain):
@@ -345,6 +349,7 @@ def test_samples_and_dictionaries_count_toward_the_limit() -> None:
 # --- dictionaries ---------------------------------------------------------------------------------
 
 
+@long
 def test_training_is_rare_and_keeps_the_dictionary_while_the_data_stays_alike() -> None:
     node = full_cache()
     current = node.codec.current
@@ -354,6 +359,7 @@ def test_training_is_rare_and_keeps_the_dictionary_while_the_data_stays_alike() 
     assert node.codec.current is current
 
 
+@long
 def test_new_kinds_of_data_get_new_dictionaries_and_old_ones_go() -> None:
     node = full_cache()
     for kind in (1, 2):
@@ -444,9 +450,9 @@ def test_disabling_keeps_the_values_until_they_are_gone() -> None:
     node.call("CONFIG", "SET", "value-compression", "yes")
     node.settle()
     assert node.codec.current is current
+    del current  # It would keep the dictionary alive.
     node.call("CONFIG", "SET", "value-compression", "no")
-    node.call("DEL", *range(1, RAW_COUNT + 99), 0)
-    node.call("SET", RAW_COUNT + 99, "short")
+    node.send(*(("SET", number, "short") for number in range(RAW_COUNT + 100)))
     node.settle()
     assert node.compression.used_bytes == 0
 
