@@ -5,7 +5,7 @@ With 16-byte fields and values, a hash of 300,000 fields was measured at 164 byt
 """
 
 from itertools import chain, islice
-from typing import Final
+from typing import Final, Self
 
 from ...errors import NAN_OR_INFINITY, NOT_A_FLOAT, CommandError
 from ...values.fieldexpiry import FieldExpiry
@@ -15,6 +15,7 @@ from ...values.numbers import add_long_doubles, format_long_double, parse_long_d
 from ...values.scancursor import CHECK_MASK, GC_HEADER_BYTES, INDEX_ENTRY_BYTES, Indexed, ScanIndex
 from ..call.call import Call, Word
 from ..state import Limits
+from ..store.packed import Packable
 
 #: Sentinels that `HashValue.end_of` returns instead of an expiration time.
 NO_FIELD: Final = -2
@@ -29,7 +30,7 @@ _NOT_A_FLOAT: Final = CommandError(b"ERR hash value is not a float")
 _NOT_FINITE: Final = CommandError(b"ERR value is NaN or Infinity")
 
 
-class HashValue(dict[bytes, bytes], Indexed):
+class HashValue(dict[bytes, bytes], Indexed, Packable):
     """A hash, which maps fields to values and optional expiration times."""
 
     __slots__ = ("_expiry", "_scan_index", "is_compact", "is_missing", "limits")
@@ -202,6 +203,15 @@ class HashValue(dict[bytes, bytes], Indexed):
         return dead
 
     # --- copying and memory usage -----------------------------------------------------------------
+
+    def to_builtins(self) -> dict[bytes, bytes] | None:
+        return dict(self) if self.is_compact and self._expiry is None else None
+
+    @classmethod
+    def from_builtins(cls, contents: dict[bytes, bytes], limits: Limits | None) -> Self:
+        value = cls(limits)
+        value.update(contents)
+        return value
 
     def copy(self) -> "HashValue":
         """Return an independent copy that shares the bytes objects."""

@@ -3,12 +3,13 @@
 from collections import deque
 from collections.abc import Iterable
 from itertools import islice
-from typing import Final, SupportsIndex
+from typing import Final, Self, SupportsIndex
 
 from ...values.listpack import LISTPACK_OVERHEAD, entry_size
 from ...values.memory import bytes_size
 from ..call.call import Call
 from ..state import Limits
+from ..store.packed import Packable
 
 _EMPTY_BYTES: Final = 800
 _ELEMENT_BYTES: Final = 9
@@ -16,7 +17,7 @@ _ELEMENT_BYTES: Final = 9
 _NODE_BYTES: Final = 8192
 
 
-class ListValue(deque[bytes]):
+class ListValue(deque[bytes], Packable):
     """A list of strings. Indexes must be within bounds, and ranges are [start, stop)."""
 
     __slots__ = ("_listpack_bytes", "is_long", "limits")
@@ -147,6 +148,15 @@ class ListValue(deque[bytes]):
     def range(self, start: int, stop: int) -> list[bytes]:
         """Return the elements in [start, stop)."""
         return list(islice(self, start, max(start, stop)))
+
+    def to_builtins(self) -> list[bytes] | None:
+        return None if self.is_long else list(self)
+
+    @classmethod
+    def from_builtins(cls, contents: list[bytes], limits: Limits | None) -> Self:
+        value = cls(contents, limits)
+        value.is_long = False
+        return value
 
     def copy(self) -> "ListValue":
         """Return an independent copy that shares the bytes objects."""

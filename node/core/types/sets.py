@@ -6,13 +6,14 @@ rises to 110 after SSCAN has built the index, or 100 after a random pick has bui
 
 from collections.abc import Iterable
 from itertools import islice
-from typing import Final
+from typing import Final, Self
 
 from ...values.memory import bytes_size
 from ...values.numbers import parse_integer
 from ...values.scancursor import CHECK_MASK, GC_HEADER_BYTES, INDEX_ENTRY_BYTES, Indexed, ScanIndex
 from ..call.call import Call, Word
 from ..state import Limits
+from ..store.packed import Packable
 
 INTSET: Final = b"intset"
 LISTPACK: Final = b"listpack"
@@ -23,7 +24,7 @@ _DEFAULT_LIMITS: Final = Limits()
 _LARGEST_INTSET: Final = 1 << 30
 
 
-class SetValue(set[bytes], Indexed):
+class SetValue(set[bytes], Indexed, Packable):
     """A set of members. `encoding` is the encoding that OBJECT ENCODING reports."""
 
     __slots__ = ("_scan_index", "encoding", "limits")
@@ -144,6 +145,16 @@ class SetValue(set[bytes], Indexed):
         return sorted(self, key=int) if self.encoding == INTSET else list(self)
 
     in_order = members
+
+    def to_builtins(self) -> list[bytes] | None:
+        return [self.encoding, *self] if self.is_compact else None
+
+    @classmethod
+    def from_builtins(cls, contents: list[bytes], limits: Limits | None) -> Self:
+        value = cls(limits)
+        value.encoding = contents[0]
+        set.update(value, contents[1:])
+        return value
 
     def copy(self) -> "SetValue":
         """Return an independent copy that shares the bytes objects."""

@@ -5,7 +5,7 @@ from collections.abc import Callable, Mapping
 from itertools import islice
 from operator import itemgetter
 from struct import pack
-from typing import Final
+from typing import Final, Self
 
 from ...errors import BAD_SCORE_BOUND
 from ...values.memory import bytes_size
@@ -13,6 +13,7 @@ from ...values.numbers import parse_float_loosely
 from ...values.scancursor import CHECK_MASK, Indexed, ScanIndex
 from ..call.call import Call, Word
 from ..state import Limits
+from ..store.packed import Packable
 
 _EMPTY_BYTES: Final = 400
 #: Each score and each element of the sorted list is a separate object.
@@ -20,7 +21,7 @@ _MEMBER_BYTES: Final = 150
 _text_of: Final = itemgetter(1)
 
 
-class ZSetValue(dict[bytes, float], Indexed):
+class ZSetValue(dict[bytes, float], Indexed, Packable):
     """A sorted set, which maps members to scores.
 
     Ranks count from 0 at the lowest score, and ranges are [start, stop). Members with equal scores
@@ -180,6 +181,15 @@ class ZSetValue(dict[bytes, float], Indexed):
         taken = self.pairs(start, stop)
         self.remove(start, stop)
         return taken
+
+    def to_builtins(self) -> dict[bytes, float] | None:
+        return dict(self) if self.is_compact else None
+
+    @classmethod
+    def from_builtins(cls, contents: dict[bytes, float], limits: Limits | None) -> Self:
+        value = cls(contents, limits)
+        value.is_compact = True
+        return value
 
     def copy(self) -> "ZSetValue":
         """Return an independent copy that shares the bytes objects."""

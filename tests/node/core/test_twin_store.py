@@ -154,7 +154,7 @@ def test_both_stores_do_the_same(seed: int, number: int, pytestconfig: pytest.Co
     for store in stores:
         store.take_slots()
         assert (store.used_bytes, store.budget.used_bytes) == (0, 0)
-    if pytestconfig.option.compress_values:
+    if compressing.codec is not None:
         assert compressing.codec.compressions
         assert compressing.codec.usage() == (1, 0, 0)
 
