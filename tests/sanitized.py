@@ -27,6 +27,12 @@ _TESTS: Final = (
     # This is about the memory of Lua.
     "--ignore=tests/security/test_script_memory.py",
 )
+#: These then run again with every value compressed.
+_COMPRESSED_TESTS: Final = (
+    *("tests/node/core/test_twin_loop.py", "tests/node/core/test_twin_store.py"),
+    *("tests/node/core/test_snapshots.py", "tests/node/commands/test_sort.py"),
+    *("tests/fuzz/test_core.py", "--compress-values"),
+)
 _FLAGS: Final = "-fsanitize=address,undefined"
 #: Python runs this module whenever it starts.
 _STARTUP: Final = """
@@ -113,6 +119,8 @@ def main() -> int:
         # Only the arguments that name tests are paths.
         paths = () if any(map(os.path.exists, sys.argv[1:])) else _TESTS
         code = run("-m", "pytest", "-n", "2", *sys.argv[1:], *paths)
+        if paths:
+            code |= run("-m", "pytest", "-n", "2", *sys.argv[1:], *_COMPRESSED_TESTS)
         report = _take_reports(directory)
         print(report)
         return int(code != 0 or bool(report))

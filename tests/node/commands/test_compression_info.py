@@ -50,6 +50,7 @@ def test_nothing_is_reported_while_compression_is_off(node: MemoryNode) -> None:
     assert b"compression.dictionaries" not in node.call("MEMORY", "STATS")
 
 
+@pytest.mark.uncompressed
 def test_savings_and_costs_are_reported_until_they_are_reset() -> None:
     node = filled()
     before = figures(node)
