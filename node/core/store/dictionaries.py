@@ -38,7 +38,7 @@ def load_zstd() -> Any:
         raise MissingLibraryError(
             "it needs the compression.zstd module, but this Python was built without it"
             if is_built_in
-            else "it needs the backports.zstd package: pip install 'clustrio[compression]'"
+            else 'it needs the backports.zstd package: pip install "clustrio[compression]"'
         ) from None
 
 
