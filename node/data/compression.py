@@ -21,7 +21,7 @@ from attrs import frozen
 
 from ..callbacks import do_nothing
 from ..core import NO_EVICTION, Codec
-from ..core.store.dictionaries import Dictionary, is_worthwhile, load_zstd, train
+from ..core.store.dictionaries import VALUE_MAX_BYTES, Dictionary, is_worthwhile, load_zstd, train
 from .chores import Chores
 from .database import Database
 from .defrag import Defrag
@@ -43,6 +43,8 @@ _THAWED_PART: Final = 64
 _LAST_RESORT_PART: Final = 1024
 #: In a cache, values may thaw until the limit is exceeded by 1/N of `maxmemory`.
 _THAW_SLACK_PART: Final = 1024
+#: Unpacked values can't be sampled or compressed, so they may only take 1/N of `maxmemory`.
+_UNPACKED_PART: Final = 16
 #: Eviction only waits for a round if the previous one freed 1/N of `maxmemory`.
 _USEFUL_PART: Final = 256
 #: Sampling stops at 1/N of `maxmemory` within these bounds, at this many values, or after looking
@@ -191,6 +193,8 @@ class Compression:
         if limit_bytes != self._limit_bytes and self._content is None:
             self._pause = 0
         self._maxmemory_bytes, self._limit_bytes = maxmemory_bytes, limit_bytes
+        unpacked_count = limit_bytes // _UNPACKED_PART // VALUE_MAX_BYTES
+        self._own_keyspace.packer.limit(unpacked_count if limit_bytes else None)
         if not limit_bytes:
             self._cancel()
         self.on_tick()

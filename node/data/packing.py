@@ -21,18 +21,23 @@ from .chores import Chores
 _LEFT_OPEN: Final = 1024
 #: The number of collections packed between two reads of the clock.
 _BATCH: Final = 32
-#: Wake the chore once this many collections are waiting, which is about one step's work.
-_WORTHWHILE: Final = 256
+#: Wake the chore once 1/N as many collections are waiting, which is at most one step's work.
+_WORTHWHILE_PART: Final = 4
 
 
 class Packer:
     """A queue of the keyspace's collections that were unpacked when they were registered."""
 
-    __slots__ = ("_noted", "_wake")
+    __slots__ = ("_left_open", "_noted", "_wake")
 
     def __init__(self) -> None:
         self._noted: deque[tuple[Store, bytes]] = deque()
         self._wake: Callable[[], object] = do_nothing
+        self._left_open = _LEFT_OPEN
+
+    def limit(self, count: int | None) -> None:
+        """Leave at most `count` collections unpacked, or with None, the usual number."""
+        self._left_open = _LEFT_OPEN if count is None else min(count, _LEFT_OPEN)
 
     def join(self, chores: Chores) -> None:
         """Register the chore that packs collections."""
@@ -41,12 +46,12 @@ class Packer:
     def note(self, database: Store, key: bytes) -> None:
         """Register the collection under `key`, which is in use."""
         self._noted.append((database, key))
-        if len(self._noted) >= _LEFT_OPEN + _WORTHWHILE:
+        if len(self._noted) >= self._left_open + self._left_open // _WORTHWHILE_PART:
             self._wake()
 
     def backlog(self) -> int:
         """Return the number of collections waiting to be packed."""
-        return max(0, len(self._noted) - _LEFT_OPEN)
+        return max(0, len(self._noted) - self._left_open)
 
     def step(self, is_time_up: Callable[[], bool]) -> bool:
         """Pack the oldest registered collections. Don't call this while a command is running."""
@@ -57,4 +62,4 @@ class Packer:
                 database.pack(key)
             if is_time_up():
                 break
-        return len(noted) > _LEFT_OPEN
+        return len(noted) > self._left_open

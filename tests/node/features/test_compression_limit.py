@@ -169,6 +169,16 @@ def test_a_fast_writer_loses_nothing_that_fits_compressed(
     assert node.peak_bytes < 1.01 * LIMIT_BYTES
 
 
+@pytest.mark.parametrize("policy", POLICIES)
+def test_documents_that_were_just_written_do_not_fill_the_memory(policy: str) -> None:
+    node = Node(policy)
+    # There are fewer documents than a node without compression leaves unpacked.
+    for number in range(RAW_COUNT // 4):
+        node.rush([("JSON.SET", number, "$", f'"{4 * value(number).hex()}"')])
+        node.settle()
+    assert node.call("DBSIZE") == RAW_COUNT // 4
+
+
 def test_transactions_and_scripts_wait_for_the_first_training() -> None:
     write = "return redis.call('SET', KEYS[1], ARGV[1])"
     for requests in (
