@@ -15,6 +15,7 @@ from typing import Final
 
 from ..callbacks import do_nothing
 from ..core import Store
+from ..core.store.dictionaries import VALUE_MAX_BYTES, VALUE_MIN_BYTES
 from .chores import Chores
 
 #: The number of collections that stay unpacked.
@@ -58,8 +59,16 @@ class Packer:
         noted = self._noted
         while count := min(self.backlog(), _BATCH):
             for _ in range(count):
-                database, key = noted.popleft()
-                database.pack(key)
+                _pack(*noted.popleft())
             if is_time_up():
                 break
         return len(noted) > self._left_open
+
+
+def _pack(database: Store, key: bytes) -> None:
+    value = None if database.codec is None else database.stored(key)
+    if type(value) is bytearray and VALUE_MIN_BYTES <= len(value) <= VALUE_MAX_BYTES:
+        # A `bytearray` object can't be compressed. At this size, `bytes` has the same encoding.
+        database.replace(key, bytes(value))
+    else:
+        database.pack(key)

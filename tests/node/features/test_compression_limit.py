@@ -179,6 +179,13 @@ def test_documents_that_were_just_written_do_not_fill_the_memory(policy: str) ->
     assert node.call("DBSIZE") == RAW_COUNT // 4
 
 
+@pytest.mark.parametrize("edits", [[("SETRANGE", 1, "x")], [("APPEND", "x"), ("DELEX", "IFEQ", 0)]])
+def test_edited_strings_are_compressed_again(edits: list[Request]) -> None:
+    node = trained()
+    node.stroll((name, number, *rest) for number in range(RAW_COUNT) for name, *rest in edits)
+    assert node.call("OBJECT", "ENCODING", 0) == b"raw"
+
+
 def test_transactions_and_scripts_wait_for_the_first_training() -> None:
     write = "return redis.call('SET', KEYS[1], ARGV[1])"
     for requests in (
