@@ -140,8 +140,7 @@ class Compression:
         self._own_keyspace = self._keyspace = keyspace
         self._defrag, self._timer, self._warn = defrag, timer, warn
         self.codec: Final = Codec(timer)
-        #: A server replaces this, so that training doesn't block its clients.
-        self.run_job: RunJob = _run_at_once
+        self._run_job: RunJob = _run_at_once
         #: Called when `is_behind`, `used_bytes` or the size of the data may have changed.
         self.on_progress: Callable[[], None] = do_nothing
         self.training_count = self.training_ns = self.round_count = 0
@@ -173,6 +172,10 @@ class Compression:
         self._least_bytes, self._best_ratio = 0, 1.0
         self._has_worsened = False
         self._chore = chores.add("compression", self._step, self._backlog, high_backlog=1)
+
+    def connect(self, run_job: RunJob) -> None:
+        """Train with `run_job` from now on, so that training doesn't block the clients."""
+        self._run_job = run_job
 
     def configure(self, is_enabled: bool, maxmemory_bytes: int) -> None:
         """Apply the directives. May raise MissingLibraryError.
@@ -503,7 +506,7 @@ class Compression:
 
     def _start(self, job: _Job) -> None:
         try:
-            self.run_job(job.run, self._on_job_done)
+            self._run_job(job.run, self._on_job_done)
         except (RuntimeError, OSError) as failure:
             self._warn(
                 f"Cannot start a thread for value compression: {failure}. Clients have to wait "

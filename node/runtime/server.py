@@ -122,7 +122,7 @@ class Server:
         ]
         YoungGarbage(self.machine.chores, self.machine.keyspace.effects)
         self._training_thread = Threads(self.plane, "compression", 1)
-        self.machine.parts[Kernel].compression.run_job = self._training_thread.begin
+        self.machine.parts[Kernel].compression.connect(self._training_thread.begin)
         own_process.connect(self.plane.serve_while_busy, self.request_stop)
         self.persistence = ServerPersistence(self.machine, self.plane, log, disk)
         self.bus: Bus | None = None

@@ -69,7 +69,7 @@ class Node(MemoryNode):
         self.compression = self.machine.parts[Kernel].compression
         self.codec, self.budget = self.compression.codec, self.machine.keyspace.budget
         self.jobs: list[tuple[Callable[[], Any], Callable[[Any, BaseException | None], None]]] = []
-        self.compression.run_job = lambda job, done: self.jobs.append((job, done))
+        self.compression.connect(lambda job, done: self.jobs.append((job, done)))
         self.peak_bytes = self.wait_count = 0
 
     def _tick_timer(self) -> int:
@@ -432,7 +432,7 @@ def test_training_works_without_a_thread() -> None:
         raise RuntimeError("can't start new thread")
 
     node = Node()
-    node.compression.run_job = fail
+    node.compression.connect(fail)
     node.rush(sets(range(RAW_COUNT * 3 // 2)))
     assert any("Cannot start a thread" in line for line in node.log.lines)
 
