@@ -17,14 +17,22 @@ from pathlib import Path
 from statistics import geometric_mean
 from typing import Final
 
-from attrs import asdict, evolve, frozen
+from attrs import Factory, asdict, evolve, frozen
 
 from ....common.wire import CallError
 from ....local.server_process import CLUSTRIO, StartError
 from ..limit.trial import MB, Scale, Trial
 from ..measure import cache_directory, named_servers
 from ..report import progress, render
-from .fills import Fill, Keys, Waits, measure_fill, waits_while_enabling, waits_while_filling
+from .fills import (
+    Fill,
+    Keys,
+    Waits,
+    measure_costs,
+    measure_fill,
+    waits_while_enabling,
+    waits_while_filling,
+)
 from .samples import SAMPLE_SETS, SampleSet, compressed_by_client, load, memorized_share
 
 _OFF, _ON = "clustrio", "clustrio, compression"
@@ -32,6 +40,8 @@ _QUICK_SETS: Final = "^(packages|html|vectors)$"
 _LATENCY_SETS: Final = ("sessions", "packages", "html")
 #: This row shows how much latency the writes and the machine cause by themselves.
 _LATENCY_BASELINE: Final = "filling without compression"
+#: CPU time is measured on smaller servers, which fill up sooner.
+_COST_LIMIT_BYTES: Final = 40 * MB
 Table = list[Sequence[str]]
 
 
@@ -59,7 +69,9 @@ class Result:
     value_bytes: int
     memorized_share: float
     fills: dict[str, Fill]
-    waits: dict[str, Waits]
+    #: The CPU time per request in microseconds, without and with compression.
+    costs: dict[str, list[float]] = Factory(dict)
+    waits: dict[str, Waits] = Factory(dict)
 
     def ratio(self, name: str) -> float:
         """Return a setup's keys per MB, relative to Clustrio without compression."""
@@ -124,7 +136,14 @@ def _measure(
         else:
             progress(f"    {setup.name}: {fill.key_count:,} keys in {fill.memory_mb:.0f} MB")
     value_bytes = sum(map(len, values)) // len(values)
-    return Result(sample_set, value_bytes, memorized_share(values), fills, {})
+    return Result(sample_set, value_bytes, memorized_share(values), fills)
+
+
+def _measure_costs(keys: Keys, scale: Scale) -> dict[str, list[float]]:
+    scale = evolve(scale, limit_bytes=min(scale.limit_bytes, _COST_LIMIT_BYTES))
+    off, on = _setups({_OFF: CLUSTRIO})
+    with off.start(scale) as first, on.start(scale) as second:
+        return measure_costs((first, second), keys)
 
 
 def _measure_waits(keys: Keys, scale: Scale) -> dict[str, Waits]:
@@ -157,14 +176,9 @@ def _capacity_table(results: Sequence[Result], names: Sequence[str]) -> Table:
 
 
 def _cost_table(results: Sequence[Result]) -> Table:
-    table: Table = [("CPU µs: off, on", "hot read", "cold read", "write")]
+    table: Table = [("CPU µs: off, on", *results[0].costs)]
     for result in results:
-        off, on = result.fills[_OFF], result.fills[_ON]
-        pairs = (
-            (off.hot_read_us, on.hot_read_us),
-            (off.cold_read_us, on.cold_read_us),
-            (off.write_us, on.write_us),
-        )
+        pairs = result.costs.values()
         cells = [f"{before:.1f}, {after:.1f} ({after / before:.2f})" for before, after in pairs]
         table.append((result.sample_set.name, *cells))
     return table
@@ -195,7 +209,7 @@ def _goal_table(results: Sequence[Result], limit_mb: int) -> Table:
     verified = sum(fill.verified_count for fill in fills)
     add(f"wrong values, of {verified:,}", sum(fill.wrong_count for fill in fills), "≤", 0)
     add("highest peak, MB", max(fill.peak_mb for fill in fills), "≤", 1.15 * limit_mb + 16)
-    costs = [each.fills[_ON].hot_read_us / each.fills[_OFF].hot_read_us for each in results]
+    costs = [on / off for off, on in (each.costs["hot read"] for each in results)]
     add("CPU per hot read, geometric mean", geometric_mean(costs), "≤", 1.2)
     waits = [each for result in results for each in result.waits.items()]
     if latencies := [each.p99_ms for name, each in waits if name != _LATENCY_BASELINE]:
@@ -220,7 +234,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         progress(f"nothing to measure: the sets are {', '.join(s.name for s in SAMPLE_SETS)}")
         return 1
     names = [setup.name for setup in setups]
-    has_latency = _ON in names and not (options.quick or options.no_latency)
+    has_latency = not (options.quick or options.no_latency)
     limit_mb = options.maxmemory or (50 if options.quick else 200)
     scale = Scale(limit_bytes=limit_mb * MB, seconds=limit_mb / 200)
     results: list[Result] = []
@@ -229,9 +243,13 @@ def main(arguments: Sequence[str] | None = None) -> int:
         for number, sample_set in enumerate(sample_sets, 1):
             progress(f"{number}/{len(sample_sets)} {sample_set.name}")
             values = load(options.samples, sample_set)
-            results.append(_measure(sample_set, values, setups, scale))
-            if has_latency and sample_set.name in _LATENCY_SETS:
-                results[-1].waits.update(_measure_waits(Keys(sample_set, values), scale))
+            result = _measure(sample_set, values, setups, scale)
+            if _ON in names:
+                keys = Keys(sample_set, values)
+                result.costs.update(_measure_costs(keys, scale))
+                if has_latency and sample_set.name in _LATENCY_SETS:
+                    result.waits.update(_measure_waits(keys, scale))
+            results.append(result)
     except (
         *(StartError, CallError, OSError, EOFError),
         *(subprocess.CalledProcessError, KeyboardInterrupt),

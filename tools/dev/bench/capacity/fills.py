@@ -26,9 +26,10 @@ _BATCH_BYTES: Final = 32_768
 _BATCHES_IN_FLIGHT: Final = 4
 #: A fill ends when this share of the written keys has been evicted.
 _EVICTED_SHARE: Final = 0.2
-_VERIFIED_KEYS: Final = 20_000
+_SAMPLED_KEYS: Final = 20_000
 _HOT_KEYS: Final = 200
 _PIPELINE: Final = 32
+_TURNS: Final = 20
 _READ_COMMANDS: Final = {"string": "GET", "hash": "HGETALL", "document": "JSON.GET"}
 
 
@@ -93,22 +94,24 @@ class _Client:
         self._caller = trial.enter_context(closing(Caller(trial.server.port, PATIENCE_S)))
         # Redis and Valkey refuse a few writes with OOM, even if they may evict any key.
         self._error = re.compile(rb"-(.*)" if trial.command == CLUSTRIO else rb"-(ERR.*)")
+        trial.configure("maxmemory", trial.scale.limit_bytes)
         self.written_count = 0
-        #: The numbers of the keys that were read with a wrong value.
-        self.wrong: set[int] = set()
 
-    def write_until(self, is_done: Callable[[], bool], in_flight: int = _BATCHES_IN_FLIGHT) -> None:
-        """Write new keys, and check the condition after each 1% of the memory limit."""
-        while not is_done():
-            pending = 0
-            for _ in range(self._trial.scale.limit_bytes // 100 // _BATCH_BYTES + 1):
-                request_count, batch = next(self._batches)
-                self._caller.socket.sendall(batch)
-                self.written_count += request_count
-                pending = self._skip_replies(
-                    pending + request_count, (in_flight - 1) * request_count
-                )
-            self._skip_replies(pending, 0)
+    def write(self, in_flight: int = _BATCHES_IN_FLIGHT) -> int:
+        """Write about 1% of the memory limit, and return the number of new keys."""
+        pending, before = 0, self.written_count
+        for _ in range(self._trial.scale.limit_bytes // 100 // _BATCH_BYTES + 1):
+            request_count, batch = next(self._batches)
+            self._caller.socket.sendall(batch)
+            self.written_count += request_count
+            pending = self._skip_replies(pending + request_count, (in_flight - 1) * request_count)
+        self._skip_replies(pending, 0)
+        return self.written_count - before
+
+    def fill(self, evicted_share: float, in_flight: int = _BATCHES_IN_FLIGHT) -> None:
+        """Write until this share of the written keys has been evicted."""
+        while self._trial.key_count() >= (1 - evicted_share) * self.written_count:
+            self.write(in_flight)
 
     def _skip_replies(self, pending: int, pending_max: int) -> int:
         """Read one-line replies without parsing them. Return how many are still pending."""
@@ -119,23 +122,19 @@ class _Client:
             pending -= replies.count(b"\n")
         return pending
 
-    def existing_sample(self, size: int) -> list[int]:
+    def existing_sample(self) -> list[int]:
         """Choose random keys, and return those that haven't been evicted."""
-        numbers = Random(1).sample(range(self.written_count), size)
+        key_count = self._trial.key_count()
+        numbers = Random(1).sample(range(self.written_count), min(key_count, _SAMPLED_KEYS))
         replies = self._call_all([("EXISTS", self._keys.key(number)) for number in numbers], 1000)
-        return [number for number, exists in zip(numbers, replies, strict=True) if exists]
+        found = [number for number, exists in zip(numbers, replies, strict=True) if exists]
+        if abs(len(found) / len(numbers) - key_count / self.written_count) > 0.05:
+            raise CallError(f"{len(found)} of {len(numbers)} keys exist, which contradicts DBSIZE")
+        return found
 
-    def read(self, numbers: Sequence[int]) -> float:
-        """Read and verify keys. Return the server's CPU time per read in microseconds."""
+    def read(self, numbers: Sequence[int]) -> list[Reply]:
         requests = [(self._keys.read_command, self._keys.key(number)) for number in numbers]
-        before_s = self._trial.server.cpu_seconds()
-        replies = self._call_all(requests, _PIPELINE)
-        used_s = self._trial.server.cpu_seconds() - before_s
-        for number, reply in dict(zip(numbers, replies, strict=True)).items():
-            # The server may have evicted the key in the meantime.
-            if reply not in (None, []) and not self._keys.is_correct(number, reply):
-                self.wrong.add(number)
-        return used_s / len(numbers) * 1e6
+        return self._call_all(requests, _PIPELINE)
 
     def _call_all(self, requests: Sequence[Sequence[Argument]], depth: int) -> list[Reply]:
         replies: list[Reply] = []
@@ -156,10 +155,6 @@ class Fill:
     #: The number of values that were read back, and how many of those were wrong.
     verified_count: int
     wrong_count: int
-    #: The server's CPU time per request. Each of the measured writes causes evictions.
-    write_us: float
-    cold_read_us: float
-    hot_read_us: float
 
     @property
     def keys_per_mb(self) -> float:
@@ -168,33 +163,50 @@ class Fill:
 
 def measure_fill(trial: Trial, keys: Keys) -> Fill:
     """Write new keys until a fifth of them have been evicted, then read a random sample."""
-    trial.configure("maxmemory", trial.scale.limit_bytes)
     client = _Client(trial, keys)
-    client.write_until(lambda: trial.key_count() < 0.95 * client.written_count)
-    before_s, before_count = trial.server.cpu_seconds(), client.written_count
-    client.write_until(lambda: trial.key_count() < (1 - _EVICTED_SHARE) * client.written_count)
-    write_s = (trial.server.cpu_seconds() - before_s) / max(1, client.written_count - before_count)
+    client.fill(_EVICTED_SHARE)
     # Let background work, such as defragmentation, catch up.
     time.sleep(trial.scale.seconds)
     key_count, memory_bytes = trial.key_count(), trial.grown_bytes()
-
-    sample_size = min(key_count, _VERIFIED_KEYS)
-    cold = client.existing_sample(sample_size)
-    if abs(len(cold) / sample_size - key_count / client.written_count) > 0.05:
-        raise CallError(f"{len(cold)} of {sample_size} keys exist, which contradicts DBSIZE")
-    cold_us = client.read(cold)
-    # The first run warms the keys up, and the fastest run is the least affected by noise.
-    hot_us = min(client.read(cold[:_HOT_KEYS] * times) for times in (60, 20, 20, 20))
+    numbers = client.existing_sample()
+    replies = zip(numbers, client.read(numbers), strict=True)
+    # The server may have evicted a few more keys in the meantime.
+    verdicts = [keys.is_correct(*each) for each in replies if each[1] not in (None, [])]
     return Fill(
         key_count=key_count,
         memory_mb=memory_bytes / MB,
         peak_mb=(peak_of(trial.server.pid) - trial.empty_bytes) / MB,
-        verified_count=len(cold),
-        wrong_count=len(client.wrong),
-        write_us=write_s * 1e6,
-        cold_read_us=cold_us,
-        hot_read_us=hot_us,
+        verified_count=len(verdicts),
+        wrong_count=verdicts.count(False),
     )
+
+
+def measure_costs(trials: Sequence[Trial], keys: Keys) -> dict[str, list[float]]:
+    """Return each full server's CPU time per request in microseconds, by kind of request.
+
+    The servers take short turns, so that other load on the machine affects them equally.
+    """
+
+    def cost(take_turn: Callable[[_Client, int], int]) -> list[float]:
+        before_s = [trial.server.cpu_seconds() for trial in trials]
+        counts = [[take_turn(client, turn) for client in clients] for turn in range(_TURNS)]
+        return [
+            (trial.server.cpu_seconds() - before_s[index]) / sum(row[index] for row in counts) * 1e6
+            for index, trial in enumerate(trials)
+        ]
+
+    def read_hot(client: _Client, turn: int) -> int:
+        return len(client.read(samples[client][:_HOT_KEYS] * 8))
+
+    clients = [_Client(trial, keys) for trial in trials]
+    for client in clients:
+        client.fill(0.05)
+    write_us = cost(lambda client, _: client.write())
+    samples = {client: client.existing_sample() for client in clients}
+    cold_us = cost(lambda client, turn: len(client.read(samples[client][turn::_TURNS])))
+    # The first run warms the keys up.
+    cost(read_hot)
+    return {"hot read": cost(read_hot), "cold read": cold_us, "write": write_us}
 
 
 @frozen
@@ -214,13 +226,8 @@ def _waits(trial: Trial, action: Callable[[], object]) -> Waits:
 
 def waits_while_filling(trial: Trial, keys: Keys) -> Waits:
     """Measure latency while one client fills the server, until it evicts keys."""
-    trial.configure("maxmemory", trial.scale.limit_bytes)
     client = _Client(trial, keys)
-
-    def is_full() -> bool:
-        return trial.key_count() < 0.98 * client.written_count
-
-    return _waits(trial, lambda: client.write_until(is_full, in_flight=1))
+    return _waits(trial, lambda: client.fill(0.02, in_flight=1))
 
 
 def waits_while_enabling(trial: Trial, keys: Keys) -> Waits:
@@ -240,6 +247,7 @@ def waits_while_enabling(trial: Trial, keys: Keys) -> Waits:
         trial.configure("value-compression", "yes")
         wait_until(has_finished)
 
-    trial.configure("maxmemory", trial.scale.limit_bytes)
-    _Client(trial, keys).write_until(lambda: used_bytes() > 0.9 * trial.scale.limit_bytes)
+    client = _Client(trial, keys)
+    while used_bytes() < 0.9 * trial.scale.limit_bytes:
+        client.write()
     return _waits(trial, enable)
