@@ -115,6 +115,22 @@ def test_reset_and_close_remove_a_fault(fault: str) -> None:
     assert not [name for name in names if name.startswith("clustrio")]
 
 
+@pytest.mark.slow
+def test_a_killed_server_stops_its_training_thread() -> None:
+    before = {*threading.enumerate()}
+
+    def training_threads() -> list[threading.Thread]:
+        return [each for each in {*threading.enumerate()} - before if each.name == "compression"]
+
+    with Server() as server:
+        client = patient(server)
+        client.mset({str(number): bytes(1000) for number in range(3000)})
+        client.config_set("maxmemory", "5mb", "value-compression", "yes")
+        wait_for(training_threads)
+        server.kill()
+        wait_for(lambda: not training_threads())
+
+
 def test_a_paused_server_replies_after_it_resumes(server: Server) -> None:
     server.pause()
     with socket.create_connection((server.host, server.port), 60) as connection:

@@ -328,6 +328,7 @@ class NodeServer(Server):
         for listener in self._bus_listeners:
             listener.close()
         self.tls.close()
+        self._training_thread.close(waits=False)
         self.plane.close_all()
         self.persistence.close(flushes=False)
         self.forget_files()
