@@ -48,8 +48,8 @@ else:
 unix_time = time.time
 unix_time_ns = time.time_ns
 sleep = time.sleep
-#: The CPU time of the calling thread, in seconds.
-thread_cpu_time = time.thread_time
+#: The CPU time of the calling thread, in seconds. Python in a browser has no such clock.
+thread_cpu_time: Callable[[], float] = getattr(time, "thread_time", time.process_time)
 
 
 def format_local_time(pattern: str, unix_time_s: float) -> str:
