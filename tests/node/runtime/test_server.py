@@ -41,15 +41,17 @@ def make_server(tmp_path: Path, *lines: str, disk: Disk | None = None) -> Server
 @asynccontextmanager
 async def running(tmp_path: Path, *lines: str, disk: Disk | None = None) -> AsyncIterator[Server]:
     server = make_server(tmp_path, *lines, disk=disk)
-    try:
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(server.run)
+    failure = None
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(server.run)
+        try:
             yield server
-            server.request_stop()
-    finally:
-        # If a test fails, the server is cancelled. Its ResourceWarning would fail a later test.
-        for listener in server.listeners:
-            listener.close()
+        except Exception as error:
+            # A cancelled server leaks its sockets, and their ResourceWarning fails a later test.
+            failure = error
+        server.request_stop()
+    if failure is not None:
+        raise failure
 
 
 async def ask(stream: trio.SocketStream, data: bytes, length: int) -> bytes:
