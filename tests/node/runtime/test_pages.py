@@ -57,7 +57,9 @@ def _grant_only(pid: int, more_bytes: int) -> None:
     found = re.search(r"VmData:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())
     assert found is not None
     limit = int(found[1]) * 1024 + more_bytes
-    psutil.Process(pid).rlimit(psutil.RLIMIT_DATA, (limit, psutil.RLIM_INFINITY))
+    process = psutil.Process(pid)
+    _, hard = process.rlimit(psutil.RLIMIT_DATA)
+    process.rlimit(psutil.RLIMIT_DATA, (limit, hard))
 
 
 def test_writes_are_refused_while_the_system_grants_no_memory() -> None:
