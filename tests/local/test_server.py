@@ -333,7 +333,9 @@ def test_close_keeps_nothing_of_an_endless_script(tmp_path: Path, *, has_aof: bo
 @pytest.mark.slow
 def test_a_server_that_is_never_closed_ends_with_its_program(tmp_path: Path) -> None:
     program = f"""
-import clustrio, os, sys
+import clustrio, os, sys, warnings
+# Since Python 3.12, forking with threads causes a warning.
+warnings.filterwarnings("ignore", "This process .* is multi-threaded")
 kept, temporary = clustrio.Server({str(tmp_path)!r}).start(), clustrio.Server().start()
 if {not IS_WINDOWS}:
     if os.fork() == 0:
