@@ -21,7 +21,14 @@ from attrs import frozen
 
 from ..callbacks import do_nothing
 from ..core import NO_EVICTION, Codec
-from ..core.store.dictionaries import VALUE_MAX_BYTES, Dictionary, is_worthwhile, load_zstd, train
+from ..core.store.dictionaries import (
+    HEADER_BYTES,
+    VALUE_MAX_BYTES,
+    Dictionary,
+    is_worthwhile,
+    load_zstd,
+    train,
+)
 from .chores import Chores
 from .database import Database
 from .defrag import Defrag
@@ -123,7 +130,7 @@ def compressed_size(dictionary: Dictionary | None, value: bytes) -> int:
     block = None if dictionary is None else dictionary.compress(value)
     if block is None or not is_worthwhile(len(value), len(block)):
         return len(value)
-    return len(block) + 3
+    return HEADER_BYTES + len(block)
 
 
 class Compression:

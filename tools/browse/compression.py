@@ -16,8 +16,8 @@ from typing import Final
 from attrs import frozen
 
 from ...node.core.state import KEY_BYTES, LIFETIME_BYTES
-from ...node.core.store.codec import HEADER_BYTES
 from ...node.core.store.dictionaries import (
+    HEADER_BYTES,
     VALUE_MIN_BYTES,
     Dictionary,
     MissingLibraryError,

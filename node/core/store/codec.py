@@ -8,10 +8,8 @@ from collections.abc import Callable
 from typing import Any, Final
 from weakref import WeakSet
 
-from .dictionaries import VALUE_MIN_BYTES, Dictionary, is_worthwhile
+from .dictionaries import HEADER_BYTES, VALUE_MIN_BYTES, Dictionary, is_worthwhile
 
-#: A compressed value starts with the number of its dictionary and its original size.
-HEADER_BYTES: Final = 3
 #: One in this many reads or overwrites thaws a value.
 THAW_ODDS: Final = 16
 #: After failed attempts on this many bytes, only one value in `_RETRY_ODDS` is tried. Each byte

@@ -16,6 +16,8 @@ LEVEL: Final = 3
 #: Shorter values gain too little, and longer ones aren't stored in their key's entry.
 VALUE_MIN_BYTES: Final = 64
 VALUE_MAX_BYTES: Final = 65_000
+#: A compressed value starts with the number of its dictionary and its original size.
+HEADER_BYTES: Final = 3
 #: Larger dictionaries save little more, but take longer to train and need more memory.
 _CONTENT_BYTES: Final = 64 * 1024
 #: The magic number, and the descriptor of a frame with one segment and a size of four bytes.
@@ -61,7 +63,7 @@ def train(samples: Sequence[bytes]) -> bytes | None:
 
 def is_worthwhile(size: int, block_size: int) -> bool:
     """Return whether a value shrinks enough to justify the cost of expanding it on every read."""
-    return block_size <= size - size // 8 - 3
+    return block_size <= size - size // 8 - HEADER_BYTES
 
 
 class Dictionary:
