@@ -90,6 +90,8 @@ def _replicate_no_one(turn: GossipTurn) -> commands.Answer:
         _leave_primary(turn)
         turn.state.myself.shard_id = new_node_id(turn.rng)
         turn.changed(sync=True)
+        # The node may be stopped before its next heartbeats, since it no longer holds any data.
+        turn.must_announce = True
     return OK
 
 
