@@ -156,7 +156,7 @@ def _await_work(trial: Trial, words: str) -> None:
         is_over = trial.deployment.are_ready() and all(plan.state == "done" for plan in plans)
         return is_over or any(words in plan.reason for plan in plans)
 
-    wait_for(has_begun, POLL_S)
+    trial.wait_for_planner(has_begun)
 
 
 def hasty_shapes(trial: Trial) -> None:

@@ -138,12 +138,16 @@ class Trial:
                 and all(len(self.lines(address)) == setup.size for address in self.addresses())
             )
 
+        self.wait_for_planner(is_settled)
+        return time.time()
+
+    def wait_for_planner(self, condition: Callable[[], bool]) -> None:
+        """Wait for a condition, and report the plans of all nodes if it never holds."""
         try:
-            wait_for(is_settled, POLL_S)
+            wait_for(condition, POLL_S)
         except AssertionError as failure:
             reasons = {plan and f"{plan.state}: {plan.reason}" for plan in self.plans()}
             raise AssertionError(f"{failure}; the plans are {reasons}") from None
-        return time.time()
 
     def check(self) -> None:
         """How every case ends."""
