@@ -8,6 +8,7 @@ import gc
 import os
 import select
 import traceback
+import warnings
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cache
 from pathlib import Path
@@ -121,7 +122,10 @@ def run_story(directory: Path, disk: Disk, settings: str, story: Story) -> tuple
     """Run a story in a child; how it ended (negative: by a signal), and what it acknowledged."""
     _prepare()
     readable, writable = os.pipe()
-    pid = os.fork()
+    with warnings.catch_warnings():
+        # Python warns about the threads of pytest-xdist, which the child doesn't use.
+        warnings.simplefilter("ignore", DeprecationWarning)
+        pid = os.fork()
     if not pid:
         code = BROKEN
         try:
