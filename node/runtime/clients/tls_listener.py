@@ -17,6 +17,7 @@ from ...features.pending_logins import PendingLogins, tls_peers_max
 from ...platforms import sockets
 from ...platforms.polling import READABLE
 from ..system.certificates import TlsFiles
+from ..system.clock import set_clock
 from ..system.log import RedisLog
 from ..system.reloading import CredentialError, Reloader
 from ..system.tls import TlsContexts, TlsSocket
@@ -183,7 +184,12 @@ class TlsServer:
             machine.parts[Records].connections_rejected += 1
             peer.close()
             return
-        self.handshakes.begin(peer, self.contexts.server, on_done)
+        self.handshakes.begin(peer, self.contexts.server, partial(self._finish, on_done))
+
+    def _finish(self, on_done: Callable[[TlsSocket], None], client: TlsSocket) -> None:
+        # A new client's deadlines start now, but handshakes end outside the data plane's passes.
+        set_clock(self._machine.clock)
+        on_done(client)
 
     def _on_failure(self, failure: OSError) -> None:
         self._log.verbose(f"Error accepting a client connection: {failure}")

@@ -19,6 +19,7 @@ from clustrio.node.config import Config
 from clustrio.node.config.syntax import ConfigError
 from clustrio.node.dispatch.records import Records
 from clustrio.node.runtime.server import Server
+from clustrio.node.runtime.system.clock import set_clock
 from clustrio.node.runtime.system.log import RedisLog
 from clustrio.node.runtime.system.tls import TlsSetupError, make_contexts
 from clustrio.tools.local.ports import reserve_port
@@ -410,6 +411,25 @@ async def test_handshakes_count_as_clients(
             assert not await is_served(port, context)
         await until(lambda: len(server.tls.handshakes) == 0)
         assert await is_served(port, context)
+
+
+async def test_a_client_that_connects_before_the_first_tick_has_time_to_log_in(
+    tmp_path: Path, certificates: Certificates, port: int, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def never(_interval_s: float) -> None:
+        await trio.sleep_forever()
+
+    monkeypatch.setattr("clustrio.node.runtime.server.until_tick", never)
+    context = certificates.client_context(certificates.client)
+    async with (
+        running(tmp_path, certificates, port, "requirepass secret") as server,
+        await connect(port, context) as stream,
+    ):
+        await until(lambda: bool(server.machine.clients.sessions))
+        set_clock(server.machine.clock)
+        server.machine.tick(lambda: True)
+        server.plane.flush_awake()
+        assert await ask(stream, b"AUTH secret\r\n", 5) == b"+OK\r\n"
 
 
 async def test_the_http_port_can_speak_tls(tmp_path: Path, certificates: Certificates) -> None:
