@@ -513,7 +513,8 @@ class Cluster:
 
         A replica that has changed shards has none until its first full sync.
         """
-        owner, primary_id = self.view.table.owner, self.view.primary_id
+        # The view only names the primary if its address is known.
+        owner, primary_id = self.view.table.owner, self.core.state.myself.replica_of
         return any(owner(slot) == primary_id for slot in self._kernel.keyspace.filled_slots())
 
     def _become_primary(self) -> None:
