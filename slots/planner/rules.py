@@ -5,7 +5,7 @@ plan is stored, so after a crash, the next step simply follows from the current 
 applicable rule wins:
 
   1. Replace a primary that is gone, unless an election will do so.
-  2. Forget nodes that are gone, as well as unresponsive spares that no shard needs.
+  2. Forget nodes that are gone, as well as unresponsive idle spares.
   3. Add a free node to a shard that is missing a replica. Replace a primary that can't save
      to disk.
 
@@ -262,24 +262,6 @@ def _reassign_slots(layout: Layout, shard: Shard) -> Plan:
     return do(Verb.REASSIGN_SLOTS, successor, reason, lost)
 
 
-def _is_removed_spare(layout: Layout, node: Member) -> bool:
-    """Return whether a node is an unresponsive spare that its shard doesn't need.
-
-    This includes replicas. If a spare stops right after leaving its shard, some nodes still list it
-    as a replica, and they must agree with the other nodes on the next step.
-    """
-
-    def is_silent_spare(each: Member) -> bool:
-        return each.presence >= Presence.LONG_SILENT and not layout.is_active(each)
-
-    shard = layout.shard_of(node)
-    if shard is None or node.slots or not is_silent_spare(node):
-        return False
-    if node.is_primary:
-        return all(map(is_silent_spare, shard.members))
-    return not shard.primary.slots or is_surplus(layout, shard, node)
-
-
 def _forget(layout: Layout) -> Options:
     member_ids = {each for node in layout.present for each in node.facts.membership.member_ids}
     needed = member_ids | {node.primary_id for node in layout.present}
@@ -291,15 +273,23 @@ def _forget(layout: Layout) -> Options:
     if _orphaned(layout):
         gone = [node for node in gone if not may_return_with_data(layout, node)]
     elif layout.has_majority:
-        spares = [node for node in layout.present if _is_removed_spare(layout, node)]
-        gone += [node for node in spares if node.node_id not in member_ids]
+        silent = [node for node in layout.present if node.presence >= Presence.LONG_SILENT]
+        spares = filter(layout.is_idle_spare, silent)
+        # A spare may be a former primary, and have the last copy of a shard that is out of sync.
+        serving = [shard for shard in layout.shards.values() if shard.primary.slots]
+        gone += [
+            node
+            for node in spares
+            if node.node_id not in member_ids
+            and all(is_surplus(layout, shard, node) for shard in serving)
+        ]
     first = next((node for node in layout.present if node.is_up), None)
     if gone and first is not None:
         yield do(Verb.FORGET, first, f"forgets the former {listed(gone)}", *gone)
 
 
 def is_surplus(layout: Layout, shard: Shard, node: Member) -> bool:
-    """Return whether a shard would have enough in-sync nodes without this replica."""
+    """Return whether a shard would have enough in-sync nodes without this node."""
     return shard.primary.is_in_sync and shard.in_sync_count(without=node) >= layout.shape.copies
 
 

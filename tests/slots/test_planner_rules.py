@@ -59,29 +59,6 @@ def test_a_silent_node_keeps_its_place_until_there_is_proof_or_its_time_is_over(
     ] * 2
 
 
-def silent_spare(name: str, primary_id: str = "") -> Member:
-    spare = unconfigured(name)._replace(presence=Presence.LONG_SILENT)
-    return spare._replace(primary_id=primary_id or spare.node_id)
-
-
-def test_a_silent_spare_is_forgotten_whichever_role_it_was_last_seen_in() -> None:
-    for primary_id in ("", "0", "new n-6"):
-        found = plan([*cluster(3), silent_spare("n-6"), silent_spare("n-7", primary_id)])
-        assert found.reason == "n-0 forgets the former n-6, n-7"
-
-
-def test_a_silent_spare_is_kept_while_its_shard_may_need_its_data() -> None:
-    for number in (0, 3):
-        nodes = [*cluster(3), silent_spare("n-6", "0")]
-        nodes[number] = nodes[number]._replace(facts=Facts(is_in_sync=False))
-        assert plan(nodes).step is None
-
-
-def test_a_silent_spare_is_kept_while_a_running_node_replicates_it() -> None:
-    replica = unconfigured("n-7")._replace(primary_id="new n-6")
-    assert plan([*cluster(3), silent_spare("n-6"), replica]).step is None
-
-
 def test_a_node_that_only_refuses_connections_is_not_replaced() -> None:
     first, *others = cluster(3)
     found = plan([first._replace(presence=Presence.AWAY), *others, unconfigured("n-0")])

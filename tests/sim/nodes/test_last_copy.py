@@ -138,6 +138,44 @@ def test_give_up_never_waits_for_a_disk(simulate: Simulate) -> None:
     assert cluster.missing(keys) == []
 
 
+@pytest.mark.parametrize("is_retired", [False, True])
+def test_a_former_primary_returns_with_the_last_copy(simulate: Simulate, is_retired: bool) -> None:
+    cluster = simulate(cluster_node_timeout=TIMEOUT_MS)
+    former, successor, keys = filled_shard(cluster)
+    former.kill()
+    if is_retired:
+        successor.call("CLUSTER", "RETIRE", f"{former.name}/6379")
+    assert cluster.until(lambda: successor.is_primary, 10)
+    cluster.run(0.5)
+    successor.kill()
+    cluster.run(6)
+    lose_disks(cluster, successor)
+    cluster.run(7)
+    former.start()
+    cluster.run(20)
+    assert cluster.missing(keys) == []
+    assert not cluster.logged("no copy is left")
+
+
+def test_a_retired_replica_returns_with_the_last_copy(simulate: Simulate) -> None:
+    cluster = simulate(replicas=2, cluster_node_timeout=TIMEOUT_MS)
+    primary, successor, keys = filled_shard(cluster)
+    retired = primary.replicas[1]
+    successor.call("CLUSTER", "RETIRE", f"{retired.name}/6379")
+    cluster.run(3)
+    retired.kill()
+    primary.kill()
+    assert cluster.until(lambda: successor.is_primary, 10)
+    cluster.run(0.5)
+    successor.kill()
+    cluster.run(6)
+    lose_disks(cluster, primary, successor)
+    cluster.run(7)
+    retired.start()
+    cluster.run(20)
+    assert cluster.missing(keys) == []
+
+
 @pytest.mark.parametrize("durable", ["no", "yes"])
 @pytest.mark.parametrize("was_primary", [False, True])
 def test_a_replica_with_a_corrupt_aof_syncs_again(

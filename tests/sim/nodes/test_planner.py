@@ -6,7 +6,7 @@ import pytest
 
 from clustrio.node.migration.coordinator import SlotMigration
 from clustrio.node.migration.jobs import JobState, Operation, SlotJob
-from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
+from clustrio.tools.laboratory.sim.nodes.cluster import Node
 from clustrio.tools.laboratory.sim.nodes.history import Workload
 
 from .conftest import Simulate
@@ -123,41 +123,17 @@ def test_a_spare_ends_the_durable_shard_that_it_led(simulate: Simulate) -> None:
     assert cluster.logged("dissolves its empty durable shard")
 
 
-def remove_a_replica_from_each_shard(cluster: Cluster) -> tuple[list[Node], list[Node]]:
-    """Run until the last spare has just left its shard. Return the active nodes and the spares."""
+def test_a_spare_announces_that_it_has_left_its_shard(simulate: Simulate) -> None:
+    cluster = simulate(shards=3, replicas=2, cluster_node_timeout=5000)
     active, spares = cluster.nodes[:6], cluster.nodes[6:]
     active[0].call("CLUSTER", "SHAPE", 3, 1)
     for _ in spares:
         assert cluster.until_logged("became primary (requested by a command or the planner", 20)
-    return active, spares
-
-
-def count_in_nodes(node: Node, text: bytes) -> int:
-    return bytes(node.call("CLUSTER", "NODES")).count(text)
-
-
-def test_a_spare_announces_that_it_has_left_its_shard(simulate: Simulate) -> None:
-    cluster = simulate(shards=3, replicas=2, cluster_node_timeout=5000)
-    active, _ = remove_a_replica_from_each_shard(cluster)
     cluster.run(0.02)
-    assert [count_in_nodes(node, b"slave") for node in active] == [3] * 6
-
-
-@pytest.mark.parametrize("durable", ["no", "yes"])
-def test_a_spare_is_forgotten_although_few_nodes_saw_it_leave_its_shard(
-    simulate: Simulate, durable: str
-) -> None:
-    cluster = simulate(shards=3, replicas=2, cluster_node_timeout=1000, cluster_durable=durable)
-    keys = cluster.fill(10)
-    active, spares = remove_a_replica_from_each_shard(cluster)
-    cluster.cut(spares, active[2:])
-    cluster.run(0.5)
     for spare in spares:
         spare.power_off()
-    assert len({count_in_nodes(node, b"slave") for node in active}) > 1
-    assert cluster.until(lambda: all(count_in_nodes(node, b"\n") == 6 for node in active), 15)
-    assert cluster.until_shaped(5)
-    assert cluster.missing(keys) == []
+    assert [bytes(node.call("CLUSTER", "NODES")).count(b"slave") for node in active] == [3] * 6
+    assert cluster.until_logged("forgets the former", 30)
 
 
 def test_a_node_that_died_before_its_name_was_known_does_not_block_the_plan(
