@@ -56,7 +56,8 @@ def test_cluster_shape_says_what_is_missing_and_what_can_be_removed(tmp_path: Pa
         assert "plan: needs-nodes" in admin("check").must(1).out
         report = admin("shape", "--replicas=1", "--wait", "--json").must().document
         assert (report["state"], len(report["spares"])) == ("done", 1)
-        assert deployment.are_ready()
+        # The spare only becomes ready on its next tick, which may come after the others are done.
+        wait_for(deployment.are_ready)
         told = (
             admin("shape", "--timeout=0.5", "--wait-empty-except", "cache-0", "cache-2").must(1).out
         )
