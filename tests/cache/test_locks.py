@@ -2,6 +2,7 @@
 
 import random
 import re
+from contextlib import suppress
 from functools import partial
 from typing import Any
 
@@ -13,6 +14,7 @@ from clustrio import Cache
 from clustrio.node.client.channel import Command, Reply
 from clustrio.tools.cache import locks
 from clustrio.tools.cache.errors import (
+    CacheError,
     LockLostError,
     LockTimeoutError,
     NotReplicatedError,
@@ -130,13 +132,18 @@ async def test_a_caller_that_gives_up_passes_the_lock_on(url: str, seed: int) ->
 
 
 async def test_those_who_are_gone_get_no_lock(url: str) -> None:
+    async def wait(cache: Cache) -> None:
+        # A request that is under way when the cache is closed fails instead of being cancelled.
+        with suppress(CacheError):
+            await cache.lock("inherited", lease="1h").__aenter__()
+
     async with Cache(url, timeout="1m") as holder, Cache(url, timeout="1m") as other:
         call = holder._opened.store.call
         with trio.fail_after(60):
             async with trio.open_nursery() as nursery, holder.lock("inherited", lease="1h"):
                 with trio.CancelScope(shield=True):
                     async with Cache(url, timeout="1m") as dying:
-                        nursery.start_soon(dying.lock("inherited", lease="1h").__aenter__)
+                        nursery.start_soon(wait, dying)
                         await until_queued(holder, "inherited", 1)
                         # As if its process had been killed.
                         dying._opened.store.close()
