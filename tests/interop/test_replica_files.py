@@ -60,6 +60,8 @@ def test_a_primary_goes_on_with_its_replicas_after_a_restart(upper: str, lower: 
     with STARTERS[upper](*COMMON, *options) as top, serving(*options, kind=lower) as (_, replica):
         with client_of(top) as primary:
             follow(replica, primary)
+            # Write after the full sync, or the offset would be 0 even without an acknowledgment.
+            wait_for(lambda: is_caught_up(replica, primary))
             primary.call("SET", "k", "1")
             wait_for(lambda: is_caught_up(replica, primary))
             # Else it is asked at the end how far it is, which would be missing, too.

@@ -28,7 +28,7 @@ class SystemClock(Clock):
     __slots__ = ()
 
     def __init__(self) -> None:
-        super().__init__(int(clocks.unix_time() * 1000))
+        super().__init__(int(clocks.unix_time() * 1000), int(clocks.monotonic() * 1000))
         self.is_of_system = True
 
     def unix_time_us(self) -> int:

@@ -9,8 +9,9 @@ import trio
 import trio.testing
 
 from clustrio.node.config import Config
-from clustrio.node.platforms import sockets
+from clustrio.node.platforms import clocks, sockets
 from clustrio.node.runtime.server import Server, until_tick
+from clustrio.node.runtime.system.clock import SystemClock
 from clustrio.node.runtime.system.disk import Disk
 from clustrio.node.runtime.system.log import RedisLog
 
@@ -76,6 +77,11 @@ async def connect(tmp_path: Path) -> trio.SocketStream:
     if not IS_LINUX:
         return await sockets.connect("127.0.0.1", _ports[tmp_path])
     return await trio.open_unix_socket(str(tmp_path / "s"))
+
+
+def test_a_new_clock_has_the_monotonic_time_from_which_intervals_start() -> None:
+    before_ms = int(clocks.monotonic() * 1000)
+    assert before_ms <= SystemClock().monotonic_ms <= clocks.monotonic() * 1000
 
 
 async def test_timers_end_together(autojump_clock: trio.testing.MockClock) -> None:
