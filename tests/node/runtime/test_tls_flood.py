@@ -8,7 +8,9 @@ import contextlib
 import socket
 import ssl
 import statistics
+import struct
 import threading
+import time
 from pathlib import Path
 
 import pytest
@@ -28,6 +30,9 @@ _PINGS = 1_500
 _TIMES = 3
 #: A handful of handshakes may come first.
 _SLACK_MS = 5.0
+#: Linux's socket option for arrival times, which the `socket` module doesn't define.
+_SO_TIMESTAMPNS = 35
+_TIMESPEC = struct.Struct("ll")
 
 
 @pytest.fixture
@@ -53,13 +58,42 @@ def _worked_ms(pid: int) -> float:
     return int(Path(f"/proc/{pid}/schedstat").read_text().split()[0]) / 1e6
 
 
+def _wait_for_reply(wire: socket.socket) -> float:
+    """Wait for input without consuming it, and return the time at which the kernel received it."""
+    _, ancillary, _, _ = wire.recvmsg(1, socket.CMSG_SPACE(_TIMESPEC.size), socket.MSG_PEEK)
+    if not ancillary:
+        # The kernel starts to record arrival times shortly after the option is set.
+        return time.time()
+    seconds, nanoseconds = _TIMESPEC.unpack(ancillary[0][2])
+    return float(seconds + nanoseconds / 1e9)
+
+
+def _ping_ms(client: RawClient, wire: socket.socket, pid: int) -> float:
+    """Return the CPU time that the server uses between a request and its reply.
+
+    On a busy machine, this thread may send the request or notice the reply late, while the server
+    continues with the handshakes. Those periods are subtracted.
+    """
+    began_at_s = time.time()
+    began_ms = _worked_ms(pid)
+    late_s = time.time() - began_at_s
+    client.send("PING")
+    arrived_at_s = _wait_for_reply(wire)
+    worked_ms = _worked_ms(pid) - began_ms
+    late_s += time.time() - arrived_at_s
+    assert client.read() == simple("PONG")
+    return max(0.0, worked_ms - late_s * 1000)
+
+
 def _p99_ms(client: RawClient, pid: int, is_enough: threading.Event | None = None) -> float:
     """How much the server works until it answers: the 99th percentile of its pings."""
     delays_ms: list[float] = []
-    while len(delays_ms) < _PINGS or (is_enough is not None and not is_enough.is_set()):
-        began_ms = _worked_ms(pid)
-        assert client.call("PING") == simple("PONG")
-        delays_ms.append(_worked_ms(pid) - began_ms)
+    # A TLS socket has no `recvmsg`, so use a plain duplicate of it.
+    with socket.fromfd(client.socket.fileno(), socket.AF_INET, socket.SOCK_STREAM) as wire:
+        wire.settimeout(client.socket.gettimeout())
+        wire.setsockopt(socket.SOL_SOCKET, _SO_TIMESTAMPNS, 1)
+        while len(delays_ms) < _PINGS or (is_enough is not None and not is_enough.is_set()):
+            delays_ms.append(_ping_ms(client, wire, pid))
     return statistics.quantiles(delays_ms, n=100)[98]
 
 
