@@ -47,9 +47,13 @@ class ReplicationCron:
                 peer.session.push(b"\n")
 
     def _ping(self, now_ms: int) -> None:
-        period_ms = self._kernel.config.repl_ping_replica_period * 1000
+        config = self._kernel.config
+        is_due = now_ms - self._pinged_ms >= config.repl_ping_replica_period * 1000
+        # On the cluster bus, offset 0 means that a replica has no data. Writes that precede the
+        # first replica don't advance the offset, so a ping has to.
+        needs_offset = config.cluster_enabled and self._replication.offset == 0
         if (
-            now_ms - self._pinged_ms >= period_ms
+            (is_due or needs_offset)
             and not self._replication.is_replica
             and not self._holds.is_paused_for(_PAUSES_WITHOUT_PINGS)
         ):
