@@ -533,7 +533,8 @@ class Cluster:
         is_settled = self.view.is_healthy and not self._loading.is_active
         if is_settled and self._kernel.clock.monotonic_ms >= (self._foreign_keys_due_ms or 0):
             self._foreign_keys_due_ms = None
-            if self.view.primary_id is None:
+            # A replica whose primary has no address isn't marked as a replica in the view.
+            if self.core.state.myself.is_primary:
                 self.drop_foreign_keys()
 
     def drop_foreign_keys(self) -> None:
