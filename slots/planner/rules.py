@@ -206,7 +206,10 @@ def _succession(layout: Layout, shard: Shard) -> Plan:
     if not has_proof(layout, lost):
         text = f"{lost.label} is unreachable, and {successor.label} has not been elected"
         return Plan(State.BLOCKED, f"{text}; restart it, or use CLUSTER FAILOVER TAKEOVER")
-    return do(Verb.TAKE_OVER, successor, f"takes over from {lost.label}, which is gone", lost)
+    reason = f"takes over from {lost.label}, which is gone"
+    if not successor.is_in_sync:
+        reason += "; no replica is known to be in sync, so the latest writes may be lost"
+    return do(Verb.TAKE_OVER, successor, reason, lost)
 
 
 def may_return_with_data(layout: Layout, lost: Member) -> bool:
@@ -270,13 +273,14 @@ def _forget(layout: Layout) -> Options:
         for node_id, node in layout.by_id.items()
         if node_id in layout.gone_ids and not node.slots and node_id not in needed
     ]
-    if _orphaned(layout):
+    serving = [shard for shard in layout.shards.values() if shard.primary.slots]
+    if not all(shard.primary.is_up for shard in serving):
+        # If that primary returns without its disk, one of these nodes may have the last copy.
         gone = [node for node in gone if not may_return_with_data(layout, node)]
     elif layout.has_majority:
         silent = [node for node in layout.present if node.presence >= Presence.LONG_SILENT]
         spares = filter(layout.is_idle_spare, silent)
         # A spare may be a former primary, and have the last copy of a shard that is out of sync.
-        serving = [shard for shard in layout.shards.values() if shard.primary.slots]
         gone += [
             node
             for node in spares

@@ -155,6 +155,57 @@ def test_a_former_primary_returns_with_the_last_copy(simulate: Simulate, is_reti
     cluster.run(20)
     assert cluster.missing(keys) == []
     assert not cluster.logged("no copy is left")
+    assert cluster.logged("so the latest writes may be lost")
+
+
+def test_a_former_primary_keeps_its_keys_while_the_plan_waits(simulate: Simulate) -> None:
+    cluster = simulate(replicas=2, cluster_node_timeout=TIMEOUT_MS)
+    former, _, keys = filled_shard(cluster)
+    replicas = former.replicas
+    former.kill()
+    assert cluster.until(lambda: any(node.is_primary for node in replicas), 10)
+    cluster.run(1)
+    other, successor = sorted(replicas, key=lambda node: node.is_primary)
+    other.kill()
+    successor.kill()
+    cluster.run(6)
+    lose_disks(cluster, successor)
+    former.start()
+    cluster.run(10)
+    assert former.plan[0] == "waiting"
+    lose_disks(cluster, other)
+    assert cluster.until_shaped()
+    assert cluster.missing(keys) == []
+
+
+def test_an_overdue_node_is_not_forgotten_while_a_primary_is_down(simulate: Simulate) -> None:
+    cluster = simulate(cluster_node_timeout=TIMEOUT_MS, cluster_replace_after=20)
+    former, successor, keys = filled_shard(cluster)
+    former.kill()
+    successor.call("CLUSTER", "RETIRE", f"{former.name}/6379")
+    assert cluster.until(lambda: successor.is_primary, 10)
+    cluster.run(3)
+    successor.kill()
+    cluster.run(25)
+    lose_disks(cluster, successor)
+    former.start()
+    cluster.run(20)
+    assert cluster.missing(keys) == []
+
+
+def test_an_empty_primary_gives_way_to_a_replica_that_has_just_synced(simulate: Simulate) -> None:
+    cluster = simulate(replicas=0, spares=3, appendonly="no", repl_ping_replica_period=3600)
+    keys = cluster.fill(40)
+    cluster.nodes[0].call("CLUSTER", "SHAPE", 3, 1)
+    cluster.run(1)
+    assert cluster.until_shaped()
+    cluster.run(3)
+    cluster.owner("key:0").restart()
+    cluster.run(1)
+    # If the empty primary accepted this write, its replica would agree to a full sync.
+    cluster.call("SET", "{key:0}:new", "1")
+    cluster.run(20)
+    assert cluster.missing(keys) == []
 
 
 def test_a_retired_replica_returns_with_the_last_copy(simulate: Simulate) -> None:
