@@ -533,7 +533,8 @@ class Cluster:
         is_settled = self.view.is_healthy and not self._loading.is_active
         if is_settled and self._kernel.clock.monotonic_ms >= (self._foreign_keys_due_ms or 0):
             self._foreign_keys_due_ms = None
-            # A replica whose primary has no address isn't marked as a replica in the view.
+            # Don't use `view.primary_id`, which is also None on a replica whose primary has no
+            # address. That replica may have the last copy of its shard's keys.
             if self.core.state.myself.is_primary:
                 self.drop_foreign_keys()
 

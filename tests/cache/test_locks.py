@@ -133,7 +133,7 @@ async def test_a_caller_that_gives_up_passes_the_lock_on(url: str, seed: int) ->
 
 async def test_those_who_are_gone_get_no_lock(url: str) -> None:
     async def wait(cache: Cache) -> None:
-        # A request that is under way when the cache is closed fails instead of being cancelled.
+        # A request that is in progress when the cache is closed fails instead of being cancelled.
         with suppress(CacheError):
             await cache.lock("inherited", lease="1h").__aenter__()
 
