@@ -89,3 +89,17 @@ def info_of(client: Caller, section: str, name: str) -> str:
     text = client.call("INFO", section)
     assert isinstance(text, bytes)
     return text.decode().partition(f"\n{name}:")[2].partition("\r")[0]
+
+
+@contextlib.contextmanager
+def logged_as_slow(client: Caller) -> Iterator[None]:
+    """Replace the contents of the slow log with the commands that run in the block.
+
+    The view only shows the slowest few, so entries from earlier tests could hide them.
+    """
+    client.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
+    client.call("SLOWLOG", "RESET")
+    try:
+        yield
+    finally:
+        client.call("CONFIG", "SET", "slowlog-log-slower-than", 10**9)

@@ -12,7 +12,7 @@ from clustrio import Server
 from clustrio.tools.browse.view import DataView
 from clustrio.tools.common.wire import Caller
 
-from .conftest import ACCESS, address_of, ask, info_of
+from .conftest import ACCESS, address_of, ask, info_of, logged_as_slow
 
 
 @pytest.fixture
@@ -87,10 +87,9 @@ def test_other_module_types_have_a_length_and_properties(view: DataView, client:
 
 
 def test_internal_commands_are_not_listed_as_slow(client: Caller) -> None:
-    client.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
-    client.call("REPLCONF", "listening-port", 1)
-    client.call("GET", "key")
-    client.call("CONFIG", "SET", "slowlog-log-slower-than", 10**9)
+    with logged_as_slow(client):
+        client.call("REPLCONF", "listening-port", 1)
+        client.call("GET", "key")
     with contextlib.closing(DataView([address_of(client)], ACCESS)) as view:
         names = {each["command"] for each in ask(view, "activity")["slow"]["commands"]}
     assert names & {"GET", "REPLCONF"} == {"GET"}

@@ -18,7 +18,7 @@ from clustrio.tools.browse.keys import OVERLONG_NOTE
 from clustrio.tools.browse.view import DataView
 from clustrio.tools.common.wire import Caller
 
-from .conftest import ACCESS, FIELDS, address_of, ask, info_of
+from .conftest import ACCESS, FIELDS, address_of, ask, info_of, logged_as_slow
 
 pytestmark = pytest.mark.slow
 
@@ -186,9 +186,8 @@ def test_scripts_get_the_answers_of_the_page(
         assert main([str(address_of(client)), "--connect-timeout", "60", *words]) == 0
         return capsys.readouterr().out
 
-    client.call("CONFIG", "SET", "slowlog-log-slower-than", 0)
-    client.call("LRANGE", "list", 0, -1)
-    client.call("CONFIG", "SET", "slowlog-log-slower-than", 10**9)
+    with logged_as_slow(client):
+        client.call("LRANGE", "list", 0, -1)
     while (memory := ask(view, "memory"))["is_growing"]:
         pass
     found = json.loads(printed("--json"))
@@ -198,7 +197,6 @@ def test_scripts_get_the_answers_of_the_page(
     assert "% expire  wide" in printed("--print")
     assert printed("--find", "bin:*").endswith("bin:\\xff\\x00\\x5cx41\n1 key\n")
     assert json.loads(printed("--json", "--show", "cached"))["decoded"]["id"] == 2**63 + 1
-    client.call("SLOWLOG", "RESET")
 
 
 def test_a_server_offers_the_page_behind_a_token_until_it_ends() -> None:
