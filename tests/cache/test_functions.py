@@ -186,7 +186,8 @@ async def test_a_stale_value_is_kept_locally_during_its_refresh(cache: Cache) ->
 async def test_a_value_is_refreshed_before_it_expires(cache: Cache) -> None:
     rows = {1: "old"}
 
-    @cache.of("early:{id}", ttl="1h", early_refresh=1e9)
+    # Early refreshes are random. With this factor, every draw except exactly 1 starts one.
+    @cache.of("early:{id}", ttl="1h", early_refresh=1e30)
     async def value(id: int) -> str:
         await anyio.sleep(0.002)
         return rows[id]
