@@ -142,7 +142,9 @@ def _reply_end(call: Call, since_ms: int, unit_ms: int) -> None:
     elif call.end_ms(1) == NEVER:
         call.reply_integer(_NO_LIFETIME)
     else:
-        call.reply_integer((max(0, call.end_ms(1) - since_ms) + unit_ms // 2) // unit_ms)
+        left_ms = max(0, call.end_ms(1) - since_ms)
+        # Round the remainder separately, because adding to `left_ms` could overflow 64 bits.
+        call.reply_integer(left_ms // unit_ms + (left_ms % unit_ms + unit_ms // 2) // unit_ms)
 
 
 @command("TTL key", "readonly fast", READ_KEY)

@@ -36,3 +36,19 @@ def test_a_writable_replica_buries_what_its_own_clients_wrote(node: MemoryNode) 
     # Nor does a new value take over the lifetime of a dead one.
     assert node.call("INCR", "k") == 1
     assert node.call("TTL", "k") == -1
+
+
+@pytest.mark.parametrize(
+    ("milliseconds", "seconds"),
+    [
+        (9_223_372_036_854_775_499, 9_223_372_036_854_775),
+        (9_223_372_036_854_775_500, 9_223_372_036_854_776),
+        (2**63 - 1, 9_223_372_036_854_776),
+    ],
+)
+def test_the_latest_expiry_times_are_rounded_without_overflow(
+    node: MemoryNode, milliseconds: int, seconds: int
+) -> None:
+    assert node.call("PEXPIREAT", "k", milliseconds) == 1
+    assert node.call("PEXPIRETIME", "k") == milliseconds
+    assert node.call("EXPIRETIME", "k") == seconds
