@@ -97,9 +97,9 @@ def xgroup_create(session: Session, args: list[bytes]) -> bytes:
     last_id = 0 if stream is None else stream.last_id
     if args[4] != b"$":
         last_id = parse_id(args[4])
+    # A group can't have read more entries than were ever added.
+    entries_read = min(entries_read, 0 if stream is None else stream.entries_added)
     if stream is not None:
-        # A group can't have read more entries than were ever added.
-        entries_read = min(entries_read, stream.entries_added)
         if stream.create_group(args[3], last_id, entries_read) is None:
             raise CommandError(b"BUSYGROUP Consumer Group name already exists")
         announce(db, key, b"xgroup-create")

@@ -192,6 +192,12 @@ def test_no_group_has_read_more_than_was_ever_added(node: MemoryNode) -> None:
         assert (fields[b"entries-read"], fields[b"lag"]) == (3, lag)
 
 
+def test_a_group_that_creates_its_stream_has_read_nothing(node: MemoryNode) -> None:
+    assert node.call("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM", "ENTRIESREAD", 7) == "OK"
+    (found,) = node.call("XINFO", "GROUPS", "s")
+    assert dict(zip(found[::2], found[1::2], strict=True))[b"entries-read"] == 0
+
+
 # --- giving back -----------------------------------------------------------------------------
 
 
