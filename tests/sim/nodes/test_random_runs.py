@@ -37,7 +37,10 @@ def test_a_seed_gives_the_same_trace_in_separate_processes() -> None:
 
 
 def test_a_planted_bug_is_reported_with_a_command_to_replay_it() -> None:
-    jobs = (job(seed, durable=True, faults=("lag",), bug="vote_for_older") for seed in range(20))
+    # Few seeds expose the bug, and each takes several seconds, so start with one that does. The
+    # others are only tried if a change to the server alters the course of that run.
+    seeds = range(17, 37)
+    jobs = (job(seed, durable=True, faults=("lag",), bug="vote_for_older") for seed in seeds)
     failure = next(each for each in map(run_job, jobs) if each.verdict is Verdict.UNSAFE)
     assert f"seed {failure.seed}: UNSAFE" in failure.line
     assert (
