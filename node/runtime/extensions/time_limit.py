@@ -69,8 +69,9 @@ class ExtensionGuard:
             function = running.function
             if function is None:
                 continue
-            frame = sys._current_frames().get(self._thread)
-            self._seen = number, _line_in(frame, function.__code__)
+            # Don't store the frame, or it would keep the command's values alive after a DEL.
+            line = _line_in(sys._current_frames().get(self._thread), function.__code__)
+            self._seen = number, line
             limit_s = self._config.extension_time_limit / 1000
             if limit_s and spent_s >= limit_s:
                 self._late, spent_s = number, 0.0

@@ -1,6 +1,8 @@
 """What the interface promises to extensions, beyond the examples."""
 
+import math
 import sys
+import weakref
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from threading import Event, Thread
@@ -30,8 +32,10 @@ from clustrio.node.extensions.loading import run_source
 from clustrio.node.extensions.running import THREAD_STATE
 from clustrio.node.formats.rewriting import write_commands
 from clustrio.node.persistence.replay import Replay
+from clustrio.node.runtime.extensions import time_limit
 from clustrio.node.runtime.extensions.time_limit import ExtensionGuard
 
+from ...support.waiting import wait_for
 from ..harness import START_MS, Failure, MemoryNode, Several
 
 
@@ -301,6 +305,27 @@ def test_the_time_limit_counts_only_cpu_time() -> None:
     thread.start()
     thread.join(60)
     assert replies == [1]
+
+
+def test_the_watchdog_keeps_no_deleted_value_alive(monkeypatch: pytest.MonkeyPatch) -> None:
+    @command("PILE.WATCHED key", "write")
+    def watched(pile: Pile) -> int:
+        """Run until the watchdog has sampled this function."""
+        piles.append(weakref.ref(pile))
+        pile.numbers.append(1)
+        wait_for(lambda: guard.line_of(THREAD_STATE.running.number))
+        return 1
+
+    # The watchdog would also release the value by exiting.
+    monkeypatch.setattr(time_limit, "_REST_S", math.inf)
+    piles: list[weakref.ref[Pile]] = []
+    config, node = Config(), MemoryNode()
+    config.load("extension-time-limit 0\n")
+    guard = ExtensionGuard(config)
+    monkeypatch.setattr(THREAD_STATE.running, "guard", guard)
+    monkeypatch.setattr(THREAD_STATE.running, "is_guarded", False)
+    assert node.call("PILE.WATCHED", "a") == node.call("DEL", "a") == 1
+    wait_for(lambda: piles[0]() is None)
 
 
 @pytest.mark.parametrize("version", [2, 3])
