@@ -446,8 +446,12 @@ ASKED_OF_HALF: Final[tuple[Request, ...]] = (
 
 
 @pytest.fixture(scope="module")
-def halves() -> Iterator[tuple[Side, Side]]:
-    """Two nodes alone, with half of the slots each: the cluster is down in their eyes."""
+def halves(coverage: str) -> Iterator[tuple[Side, Side]]:
+    """Two nodes alone, with half of the slots each.
+
+    Each value of `coverage` gets new nodes, because a running Redis that is up doesn't notice
+    when full coverage becomes required.
+    """
     with running(clustrio=1, redis=1, formed=False) as (ours, theirs):
         for node in (ours, theirs):
             node.call("CLUSTER", "ADDSLOTSRANGE", 0, 8191)
@@ -457,7 +461,7 @@ def halves() -> Iterator[tuple[Side, Side]]:
 @pytest.mark.parametrize("protocol", [2, 3])
 @pytest.mark.parametrize("pubsub", ["yes", "no"])
 @pytest.mark.parametrize("reads", ["yes", "no"])
-@pytest.mark.parametrize("coverage", ["yes", "no"])
+@pytest.mark.parametrize("coverage", ["yes", "no"], scope="module")
 def test_a_cluster_that_is_not_whole(
     halves: tuple[Side, Side], coverage: str, reads: str, pubsub: str, protocol: int
 ) -> None:

@@ -1,7 +1,7 @@
 """A local cluster that runs itself, as its control port and the other tools show it."""
 
 from collections.abc import Iterator
-from contextlib import closing
+from contextlib import closing, contextmanager
 from typing import Any
 
 import pytest
@@ -24,14 +24,20 @@ pytestmark = pytest.mark.slow
 KEYS = {f"key:{number}": b"%d" % number for number in range(50)}
 
 
-@pytest.fixture(scope="module")
-def local() -> Iterator[LocalCluster]:
+@contextmanager
+def filled_cluster() -> Iterator[LocalCluster]:
     with LocalCluster(
         mode="processes", join=True, _internal=InternalOptions(direct_clients=True, reports=True)
     ) as cluster:
         client = cluster.client()
         for key, value in KEYS.items():
             client.set(key, value)
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def local() -> Iterator[LocalCluster]:
+    with filled_cluster() as cluster:
         yield cluster
 
 
@@ -96,16 +102,16 @@ def test_all_tools_say_what_the_nodes_wait_for(local: LocalCluster, remote: Remo
     local.wait_for_shape(120)
 
 
-def test_nodes_are_started_and_stopped_for_a_new_shape(
-    local: LocalCluster, remote: RemoteCluster
-) -> None:
-    with pytest.raises(LocalServerError, match="requires 200 nodes"):
-        remote.act("/shape", shards=100, replicas=1)
-    remote.act("/shape", shards=5, replicas=0)
-    wait_for(lambda: len(remote.addresses) == len(local.nodes) == 5)
-    # Any client may set the shape.
-    local.node(2).call("CLUSTER", "SHAPE", 6, 0)
-    wait_for(lambda: len(remote.addresses) == 6)
-    local.wait_for_shape(120)
-    assert all(node.myself().slots for node in local)
-    assert has_all_keys(local)
+def test_nodes_are_started_and_stopped_for_a_new_shape() -> None:
+    with filled_cluster() as local, ControlPort(local) as control:
+        remote = RemoteCluster(control.address)
+        with pytest.raises(LocalServerError, match="requires 200 nodes"):
+            remote.act("/shape", shards=100, replicas=1)
+        remote.act("/shape", shards=5, replicas=0)
+        wait_for(lambda: len(remote.addresses) == len(local.nodes) == 5)
+        # Any client may set the shape.
+        local.node(2).call("CLUSTER", "SHAPE", 6, 0)
+        wait_for(lambda: len(remote.addresses) == 6)
+        local.wait_for_shape(120)
+        assert all(node.myself().slots for node in local)
+        assert has_all_keys(local)

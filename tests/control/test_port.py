@@ -3,6 +3,7 @@
 import json
 import socket
 from collections.abc import Iterator
+from contextlib import contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 from urllib.parse import urlsplit
@@ -30,14 +31,28 @@ def state(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Path]:
         yield directory
 
 
-@pytest.fixture(scope="module")
-def local(state: Path) -> Iterator[LocalCluster]:
+@contextmanager
+def controlled_cluster(name: str) -> Iterator[LocalCluster]:
     cluster = LocalCluster(
         mode="processes",
         node_timeout_ms=NODE_TIMEOUT_MS,
         _internal=InternalOptions(direct_clients=True, reports=True),
     )
-    with cluster, controlled(cluster, "tested"):
+    with cluster, controlled(cluster, name):
+        yield cluster
+
+
+@pytest.fixture(scope="module")
+def local(state: Path) -> Iterator[LocalCluster]:
+    """The shared cluster, in which each shard keeps its original slots."""
+    with controlled_cluster("tested") as cluster:
+        yield cluster
+
+
+@pytest.fixture
+def unshared(state: Path) -> Iterator[LocalCluster]:
+    """A cluster for a test that moves slots."""
+    with controlled_cluster("unshared") as cluster:
         yield cluster
 
 
@@ -113,7 +128,8 @@ def test_a_reply_can_be_written_beforehand(cluster: RemoteCluster, local: LocalC
     assert owner.call("GET", "key") is None
 
 
-def test_slots_move_while_the_story_tells_of_it(cluster: RemoteCluster) -> None:
+def test_slots_move_while_the_story_tells_of_it(unshared: LocalCluster) -> None:
+    cluster = LocalCluster.attach("unshared")
     nodes = cluster.describe()
     slots = nodes["slots"]
     assert isinstance(slots, list)
@@ -123,9 +139,8 @@ def test_slots_move_while_the_story_tells_of_it(cluster: RemoteCluster) -> None:
     assert (moved["from"], moved["to"], moved["why"]) == (owners[0], owners[1], "moved")
 
 
-def test_a_new_node_takes_its_share_of_the_slots(
-    cluster: RemoteCluster, local: LocalCluster
-) -> None:
+def test_a_new_node_takes_its_share_of_the_slots(unshared: LocalCluster) -> None:
+    cluster = LocalCluster.attach("unshared")
     seq = cluster.add_node()
     joined = next(cluster.events(seq - 1, 30))
     assert (joined["n"], joined["total"]) == (7, 4096)
@@ -143,8 +158,8 @@ def test_a_new_node_takes_its_share_of_the_slots(
     assert (role["n"], role["of"], role["why"]) == (8, 7, "ordered")
     assert cluster.wait_for("ready")["n"] == 8
     # A reset takes everything back.
-    local.reset()
-    assert len(local.nodes) == 6
+    unshared.reset()
+    assert len(unshared.nodes) == 6
 
 
 def test_only_its_owner_can_read_the_token(cluster: RemoteCluster, state: Path) -> None:

@@ -56,3 +56,5 @@ def test_redis_py_knows_the_new_owner(
 
         wait_until("the news", complaint, nodes)
         assert client.set("wanderer", "there")
+        # `move_by_hand` can only move an empty slot.
+        assert client.delete("wanderer") == 1

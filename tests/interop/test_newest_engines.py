@@ -67,6 +67,8 @@ def pair(
         for client in (ours, theirs):
             client.call("REPLICAOF", "NO", "ONE")
             client.call("FLUSHALL")
+            # After an earlier test has linked the servers, a partial sync could be possible.
+            assert client.call("DEBUG", "CHANGE-REPL-ID").text == b"OK"
         yield (theirs, ours) if request.param == "to us" else (ours, theirs)
 
 

@@ -2,6 +2,7 @@
 
 import shutil
 from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -35,12 +36,25 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield address
 
 
-@pytest.fixture(scope="module")
-def browser(address: str) -> Iterator[Browser]:
-    """The first browser has to load Python, which takes a while."""
+@contextmanager
+def after_a_failover(address: str) -> Iterator[Browser]:
+    """Open a link to a run in which node 1 is killed. Loading Python takes a while."""
     with Browser() as browser:
         browser.open(f"{address}#seed=7&nodes=6&replicas=1&do=kill.1@500")
         browser.wait("document.querySelector('.tale .end')", LOADING_S)
+        yield browser
+
+
+@pytest.fixture
+def browser(address: str) -> Iterator[Browser]:
+    with after_a_failover(address) as browser:
+        yield browser
+
+
+@pytest.fixture(scope="module")
+def shared_browser(address: str) -> Iterator[Browser]:
+    """A browser for tests that don't depend on what has happened in the run."""
+    with after_a_failover(address) as browser:
         yield browser
 
 
@@ -69,8 +83,8 @@ def test_a_link_holds_the_whole_run(browser: Browser) -> None:
 
 
 @in_any_window
-def test_it_fits_into_any_window(browser: Browser, width: int, scheme: str) -> None:
-    check_layout(browser, width, scheme)
+def test_it_fits_into_any_window(shared_browser: Browser, width: int, scheme: str) -> None:
+    check_layout(shared_browser, width, scheme)
 
 
 def test_the_keyboard_alone_suffices(browser: Browser) -> None:
@@ -83,7 +97,9 @@ def test_the_keyboard_alone_suffices(browser: Browser) -> None:
     assert browser.problems == []
 
 
-def test_a_lesson_measures_its_number_on_demand(browser: Browser) -> None:
+def test_a_lesson_measures_its_number_on_demand(shared_browser: Browser) -> None:
+    browser = shared_browser
+    browser.resize(1440, 900)
     browser.click("#learn")
     browser.click("[data-lesson='3']")
     browser.click("[data-choice='0']")

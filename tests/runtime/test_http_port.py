@@ -6,7 +6,7 @@ import socket
 import subprocess
 from collections.abc import Iterator, Mapping
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, contextmanager
 from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from types import MappingProxyType
@@ -41,8 +41,8 @@ class Pair:
     port: int
 
 
-@pytest.fixture(scope="module")
-def pair() -> Iterator[Pair]:
+@contextmanager
+def _running_pair() -> Iterator[Pair]:
     reserved = reserve_port()
     with ThreadPoolExecutor(2) as pool:
         starts = [
@@ -57,6 +57,12 @@ def pair() -> Iterator[Pair]:
             wait_for(lambda: all(map(_is_healthy, (one, other))))
         yield Pair(first, second, reserved.port)
     reserved.release()
+
+
+@pytest.fixture(scope="module")
+def pair() -> Iterator[Pair]:
+    with _running_pair() as pair:
+        yield pair
 
 
 @pytest.fixture
@@ -86,6 +92,7 @@ def _ask(
 def test_any_node_answers_for_any_key(pair: Pair, http: HTTPConnection) -> None:
     for key in (_HERE, _THERE):
         path = f"/cache/{key}"
+        assert _ask(http, "DELETE", path)[0] == 200
         value = key.encode() * 100_000
         assert _ask(http, "PUT", path, value) == (200, {"existed": False, "ttl_remaining": None})
         assert _ask(http, "GET", path, None, {"Accept": "application/octet-stream"}) == (200, value)
@@ -241,17 +248,20 @@ def _try(client: HTTPConnection) -> int:
         return 0
 
 
-def test_a_lost_primary_is_reported(pair: Pair, http: HTTPConnection, tmp_path: Path) -> None:
-    """The last test here, since it kills a node."""
-    before = _ask(http, "GET", "/metrics")[1].decode()
-    with client_of(pair.first) as one:
-        assert one.call("CONFIG", "SET", "cluster-node-timeout", 500) == simple("OK")
-    pair.second.stop()
-    wait_for(lambda: _ask(http, "GET", "/health")[0] == 503)
-    assert "cluster is down" in _ask(http, "GET", "/health")[1]["reason"]
-    assert _ask(http, "GET", f"/cache/{_HERE}")[0] == 503
-    assert _ask(http, "PUT", f"/cache/{_HERE}", b"v")[0] == 503
-    after = _ask(http, "GET", "/metrics")[1].decode()
+def test_a_lost_primary_is_reported(tmp_path: Path) -> None:
+    with (
+        _running_pair() as pair,
+        closing(HTTPConnection("127.0.0.1", pair.port, timeout=60)) as http,
+    ):
+        before = _ask(http, "GET", "/metrics")[1].decode()
+        with client_of(pair.first) as one:
+            assert one.call("CONFIG", "SET", "cluster-node-timeout", 500) == simple("OK")
+        pair.second.stop()
+        wait_for(lambda: _ask(http, "GET", "/health")[0] == 503)
+        assert "cluster is down" in _ask(http, "GET", "/health")[1]["reason"]
+        assert _ask(http, "GET", f"/cache/{_HERE}")[0] == 503
+        assert _ask(http, "PUT", f"/cache/{_HERE}", b"v")[0] == 503
+        after = _ask(http, "GET", "/metrics")[1].decode()
     slots = {"redis_cluster_slots_pfail 8192", "redis_cluster_slots_fail 8192"}
     assert len(slots.intersection(after.splitlines())) == 1
     if shutil.which("promtool") is None:

@@ -216,7 +216,13 @@ SET_INPUTS = [
 ]  # fmt: skip
 
 
-def test_set(oracle: Oracle) -> None:
+def test_set() -> None:
+    # The other tests expect the shared server to have its default settings.
+    with running_server("--enable-protected-configs", "yes") as oracle:
+        _compare_settings(oracle)
+
+
+def _compare_settings(oracle: Oracle) -> None:
     config = Config(DiskFiles(oracle.directory), directory=str(oracle.directory))
     names = [name for name in dict(config.get(["*"])) if name not in OF_OTHER_SERVERS | OURS]
     config.load(f"port 0\nunixsocket {oracle.directory}/socket\nenable-protected-configs yes\n")

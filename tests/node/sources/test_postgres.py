@@ -132,6 +132,7 @@ def test_another_worker_starts_when_one_is_killed(server: ServerProcess) -> None
 
 
 def test_changes_are_written_in_few_statements(server: ServerProcess, database: str) -> None:
+    before = count(database, "saves")
     with redis.Redis(port=server.port) as client:
         pipeline = client.pipeline(transaction=False)
         for number in range(5_000):
@@ -142,10 +143,10 @@ def test_changes_are_written_in_few_statements(server: ServerProcess, database: 
         pipeline.execute()
         client.delete("user:99", "user:249")
         assert client.get("user:99") is None
-        query = "select id, name from people where id > 98 order by id"
+        query = "select id, name from people where id between 99 and 999 order by id"
         wanted = [(100, "Ann"), *((200 + number, f"name {4950 + number}") for number in range(49))]
         wait_for(lambda: ask(database, query) == wanted)
-        assert count(database, "saves") < 500
+        assert count(database, "saves") - before < 500
         wait_for(lambda: 0 < client.ttl("user:200") <= 600)
 
 
@@ -161,7 +162,7 @@ def test_a_late_write_of_a_node_that_was_replaced_changes_nothing(
     save({5001: bob, 5002: bob, 5004: bob}, version=7)
     save({5003: bob}, version=8)
     names["own"].connection.close()
-    query = "select id, name from people where id > 5000 order by id"
+    query = "select id, name from people where id between 5001 and 5004 order by id"
     assert ask(database, query) == [(5001, "Ann"), (5003, "Bob"), (5004, "Bob")]
 
 
