@@ -8,9 +8,10 @@ from clustrio.tools.dev.browser import Browser
 
 _PAPER: Final = {"light": "rgb(251, 250, 246)", "dark": "rgb(19, 20, 23)"}
 
-in_any_window = pytest.mark.parametrize(
-    ("width", "scheme"), [(width, scheme) for width in (1440, 1024, 390) for scheme in _PAPER]
-)
+#: The widths and color schemes to check.
+VIEWPORTS: Final = [(width, scheme) for width in (1440, 1024, 390) for scheme in _PAPER]
+
+in_any_window = pytest.mark.parametrize(("width", "scheme"), VIEWPORTS)
 
 
 def check_layout(browser: Browser, width: int, scheme: str) -> None:

@@ -2,7 +2,6 @@
 
 import shutil
 from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 import pytest
@@ -11,12 +10,12 @@ from clustrio.tools.dev.browser import CHROMIUM, Browser, served
 from clustrio.tools.laboratory.page.build import PYODIDE_FILES, build
 from clustrio.tools.local.errors import LocalServerError
 
-from .layout import check_layout, in_any_window, pick_with_keyboard
+from .layout import VIEWPORTS, check_layout, pick_with_keyboard
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium (apt-get install chromium)"),
-    pytest.mark.timeout(400),
+    pytest.mark.timeout(600),
 ]
 
 #: To compile a Python interpreter takes a busy machine a while.
@@ -36,29 +35,19 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield address
 
 
-@contextmanager
-def after_a_failover(address: str) -> Iterator[Browser]:
-    """Open a link to a run in which node 1 is killed. Loading Python takes a while."""
+def test_a_visit(address: str) -> None:
+    """The steps build on each other, and share a browser because loading Python is slow."""
     with Browser() as browser:
         browser.open(f"{address}#seed=7&nodes=6&replicas=1&do=kill.1@500")
         browser.wait("document.querySelector('.tale .end')", LOADING_S)
-        yield browser
+        check_that_a_link_holds_the_whole_run(browser)
+        for width, scheme in VIEWPORTS:
+            check_layout(browser, width, scheme)
+        check_that_the_keyboard_alone_suffices(browser)
+        check_that_a_lesson_measures_its_number_on_demand(browser)
 
 
-@pytest.fixture
-def browser(address: str) -> Iterator[Browser]:
-    with after_a_failover(address) as browser:
-        yield browser
-
-
-@pytest.fixture(scope="module")
-def shared_browser(address: str) -> Iterator[Browser]:
-    """A browser for tests that don't depend on what has happened in the run."""
-    with after_a_failover(address) as browser:
-        yield browser
-
-
-def test_a_link_holds_the_whole_run(browser: Browser) -> None:
+def check_that_a_link_holds_the_whole_run(browser: Browser) -> None:
     browser.wait("document.querySelector('#headline').textContent.includes('answered again')")
     assert browser.text("#advice").startswith("Node 4 took over from node 1 after 0.")
     story = browser.texts(".tale li")
@@ -82,12 +71,7 @@ def test_a_link_holds_the_whole_run(browser: Browser) -> None:
     assert browser.problems == []
 
 
-@in_any_window
-def test_it_fits_into_any_window(shared_browser: Browser, width: int, scheme: str) -> None:
-    check_layout(shared_browser, width, scheme)
-
-
-def test_the_keyboard_alone_suffices(browser: Browser) -> None:
+def check_that_the_keyboard_alone_suffices(browser: Browser) -> None:
     browser.resize(1440, 900)
     browser.press(" ")
     picked = pick_with_keyboard(browser)
@@ -97,9 +81,7 @@ def test_the_keyboard_alone_suffices(browser: Browser) -> None:
     assert browser.problems == []
 
 
-def test_a_lesson_measures_its_number_on_demand(shared_browser: Browser) -> None:
-    browser = shared_browser
-    browser.resize(1440, 900)
+def check_that_a_lesson_measures_its_number_on_demand(browser: Browser) -> None:
     browser.click("#learn")
     browser.click("[data-lesson='3']")
     browser.click("[data-choice='0']")
