@@ -36,6 +36,8 @@ from typing import Final
 import pytest
 from attrs import frozen
 
+from clustrio.tools.dev.check.sources import project_files
+
 ROOT: Final = Path(__file__).resolve().parents[1]
 _BLOCK: Final = re.compile(
     r"(?:^<!-- (?P<excuse>not run: [^\n]+) -->\n+)?^```(?P<language>\w*)\n(?P<code>.*?)^```$",
@@ -46,7 +48,6 @@ _FILE_NAME: Final = re.compile(r"# ([\w/]+\.py)\n")
 #: `.ci/run` installs it last.
 _NEEDS: Final = {"docs/pages/use/langchain.md": "langchain_redis"}
 _TIMEOUT_S: Final = 240.0
-_SKIPPED_DIRECTORIES: Final = frozenset({"node_modules", "build", "dist"})
 _PROGRAMS: Final = os.environ.get("CLUSTRIO_README_PROGRAMS")
 _PYTHON: Final = f"{_PROGRAMS}/python" if _PROGRAMS else sys.executable
 
@@ -76,10 +77,9 @@ def blocks_of(path: str, text: str) -> Iterator[Block]:
 
 def _all_blocks() -> list[Block]:
     blocks: list[Block] = []
-    for path in sorted([*ROOT.rglob("README.md"), *ROOT.glob("docs/pages/**/*.md")]):
-        relative = path.relative_to(ROOT)
-        if not any(part[0] == "." or part in _SKIPPED_DIRECTORIES for part in relative.parts):
-            blocks += blocks_of(relative.as_posix(), path.read_text(encoding="utf-8"))
+    readmes = [path for path in project_files(ROOT) if path.name == "README.md"]
+    for path in sorted([*readmes, *ROOT.glob("docs/pages/**/*.md")]):
+        blocks += blocks_of(path.relative_to(ROOT).as_posix(), path.read_text(encoding="utf-8"))
     return blocks
 
 
