@@ -449,8 +449,8 @@ ASKED_OF_HALF: Final[tuple[Request, ...]] = (
 def halves(coverage: str) -> Iterator[tuple[Side, Side]]:
     """Two nodes alone, with half of the slots each.
 
-    Each value of `coverage` gets new nodes, because a running Redis that is up doesn't notice
-    when full coverage becomes required.
+    Each value of `coverage` gets new nodes, because Redis keeps `cluster_state:ok` when
+    `cluster-require-full-coverage` is enabled at runtime.
     """
     with running(clustrio=1, redis=1, formed=False) as (ours, theirs):
         for node in (ours, theirs):

@@ -44,14 +44,14 @@ def controlled_cluster(name: str) -> Iterator[LocalCluster]:
 
 @pytest.fixture(scope="module")
 def local(state: Path) -> Iterator[LocalCluster]:
-    """The shared cluster, in which each shard keeps its original slots."""
+    """The shared cluster. Tests may cause failovers in it, but must not move slots."""
     with controlled_cluster("tested") as cluster:
         yield cluster
 
 
 @pytest.fixture
 def unshared(state: Path) -> Iterator[LocalCluster]:
-    """A cluster for a test that moves slots."""
+    """A cluster for a test that moves slots, or that expects no events but its own."""
     with controlled_cluster("unshared") as cluster:
         yield cluster
 
@@ -61,7 +61,8 @@ def cluster(local: LocalCluster) -> RemoteCluster:
     return LocalCluster.attach("tested")
 
 
-def test_a_killed_primary_is_replaced_and_comes_back(cluster: RemoteCluster) -> None:
+def test_a_killed_primary_is_replaced_and_comes_back(unshared: LocalCluster) -> None:
+    cluster = LocalCluster.attach("unshared")
     seq = cluster.kill(1)
     story = []
     for event in cluster.events(seq - 1, 30):

@@ -69,6 +69,7 @@ def pair(
             client.call("FLUSHALL")
             # After an earlier test has linked the servers, a partial sync could be possible.
             assert client.call("DEBUG", "CHANGE-REPL-ID").text == b"OK"
+        assert ours.call("CONFIG", "SET", "rdb-dialect", "redis").text == b"OK"
         yield (theirs, ours) if request.param == "to us" else (ours, theirs)
 
 

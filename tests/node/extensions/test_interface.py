@@ -313,18 +313,25 @@ def test_the_watchdog_keeps_no_deleted_value_alive(monkeypatch: pytest.MonkeyPat
         """Run until the watchdog has sampled this function."""
         piles.append(weakref.ref(pile))
         pile.numbers.append(1)
-        wait_for(lambda: guard.line_of(THREAD_STATE.running.number))
+        running = THREAD_STATE.running
+        wait_for(lambda: running.guard and running.guard.line_of(running.number))
         return 1
+
+    def run() -> None:
+        config = Config()
+        config.load("extension-time-limit 0\n")
+        THREAD_STATE.running.guard, THREAD_STATE.running.is_guarded = ExtensionGuard(config), False
+        node = MemoryNode()
+        replies.extend(node.call(name, "a") for name in ("PILE.WATCHED", "DEL"))
 
     # The watchdog would also release the value by exiting.
     monkeypatch.setattr(time_limit, "_REST_S", math.inf)
     piles: list[weakref.ref[Pile]] = []
-    config, node = Config(), MemoryNode()
-    config.load("extension-time-limit 0\n")
-    guard = ExtensionGuard(config)
-    monkeypatch.setattr(THREAD_STATE.running, "guard", guard)
-    monkeypatch.setattr(THREAD_STATE.running, "is_guarded", False)
-    assert node.call("PILE.WATCHED", "a") == node.call("DEL", "a") == 1
+    replies: list[object] = []
+    thread = Thread(target=run, daemon=True)
+    thread.start()
+    thread.join(60)
+    assert replies == [1, 1]
     wait_for(lambda: piles[0]() is None)
 
 
