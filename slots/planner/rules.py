@@ -275,7 +275,7 @@ def _forget(layout: Layout) -> Options:
     ]
     serving = [shard for shard in layout.shards.values() if shard.primary.slots]
     if not all(shard.primary.is_up for shard in serving):
-        # A primary is down. If it returns without its disk, a gone node may have the last copy.
+        # If a primary that is down returns without its disk, these nodes may have the last copy.
         gone = [node for node in gone if not may_return_with_data(layout, node)]
     elif layout.has_majority:
         silent = [node for node in layout.present if node.presence >= Presence.LONG_SILENT]

@@ -447,7 +447,7 @@ ASKED_OF_HALF: Final[tuple[Request, ...]] = (
 
 @pytest.fixture(scope="module")
 def halves(coverage: str) -> Iterator[tuple[Side, Side]]:
-    """Two nodes alone, with half of the slots each.
+    """Two separate single-node clusters, each with only half of the slots assigned.
 
     Each value of `coverage` gets new nodes, because Redis keeps `cluster_state:ok` when
     `cluster-require-full-coverage` is enabled at runtime.

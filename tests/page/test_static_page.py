@@ -15,7 +15,7 @@ from .layout import VIEWPORTS, check_layout, pick_with_keyboard
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.skipif(CHROMIUM is None, reason="there is no chromium (apt-get install chromium)"),
-    pytest.mark.timeout(600),
+    pytest.mark.timeout(400),
 ]
 
 #: To compile a Python interpreter takes a busy machine a while.
