@@ -123,28 +123,26 @@ def _has_reported_data(node: Node) -> bool:
     return node.data_report is not None and node.data_report.is_current and not node.is_failing
 
 
+def _connected_replicas(state: ClusterState) -> list[Node]:
+    """Return the shard's other replicas that report that they were following the primary."""
+    primary_id = state.myself.replica_of or state.myself.node_id
+    return [
+        node
+        for node in _eligible_shard_members(state)
+        if node.replica_of == primary_id
+        and _has_reported_data(node)
+        and node.data_report is not None
+        and node.data_report.was_connected
+    ]
+
+
 def _has_connected_replica(turn: GossipTurn) -> bool:
-    myself = turn.state.myself
-    primary_id = myself.replica_of or myself.node_id
-    replicas = (
-        node for node in _eligible_shard_members(turn.state) if node.replica_of == primary_id
-    )
-    return was_following_primary(turn) or any(
-        _has_reported_data(node) and node.data_report and node.data_report.was_connected
-        for node in replicas
-    )
+    return was_following_primary(turn) or bool(_connected_replicas(turn.state))
 
 
 def outranks_connected_sibling(turn: GossipTurn) -> bool:
     """Return whether this replica has newer data than one that was following their primary."""
-    return any(
-        node.replica_of == turn.state.myself.replica_of
-        and _has_reported_data(node)
-        and node.data_report is not None
-        and node.data_report.was_connected
-        and compare_data_recency(turn, node) < 0
-        for node in _eligible_shard_members(turn.state)
-    )
+    return any(compare_data_recency(turn, node) < 0 for node in _connected_replicas(turn.state))
 
 
 def has_wait_expired(turn: GossipTurn, node: Node) -> bool:
