@@ -215,9 +215,9 @@ def test_lint_detects_unused_definition(case: str, tmp_path: Path) -> None:
 
 def test_lint_detects_import_cycle_between_directories(tmp_path: Path) -> None:
     files = {
-        "tools/up/a.py": MODULE_DOCSTRING + "from ..plan import b\n",
-        "tools/plan/b.py": MODULE_DOCSTRING,
-        "tools/plan/c.py": MODULE_DOCSTRING + "from ..up import a\n",
+        "tools/up/a.py": MODULE_DOCSTRING + "from ..capacity import b\n",
+        "tools/capacity/b.py": MODULE_DOCSTRING,
+        "tools/capacity/c.py": MODULE_DOCSTRING + "from ..up import a\n",
     }
     (found,) = _lint_violations(tmp_path, files)
-    assert "tools/up <- tools/plan" in found
+    assert "tools/up <- tools/capacity" in found

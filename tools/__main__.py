@@ -84,7 +84,7 @@ _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "dump": Subcommand(".dump.cli", "inspect or verify RDB and AOF files"),
     },
     "Plan and test": {
-        "plan": Subcommand(".plan.cli", "calculate how many nodes a workload needs"),
+        "capacity": Subcommand(".capacity.cli", "calculate how many nodes a workload needs"),
         "chaos": Subcommand(
             ".laboratory.chaos.cli", "inject faults into a cluster and check for data loss"
         ),

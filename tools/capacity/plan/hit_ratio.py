@@ -1,4 +1,4 @@
-"""`clustrio plan --from`: estimate the memory for a hit ratio from live miss-ratio curves."""
+"""`clustrio capacity --from`: estimate the memory for a hit ratio from live miss-ratio curves."""
 
 import argparse
 import json
@@ -27,7 +27,7 @@ def print_hit_ratio_report(options: argparse.Namespace) -> int:
     try:
         curve = _fetch_curve(options)
     except (AdminError, UsageError) as failure:
-        print(f"clustrio plan: {failure}", file=sys.stderr)
+        print(f"clustrio capacity: {failure}", file=sys.stderr)
         return 2 if isinstance(failure, UsageError) else 1
     target_hit_ratio = options.hit_ratio
     multiple = None if target_hit_ratio is None else curve.memory_multiple_for(1 - target_hit_ratio)

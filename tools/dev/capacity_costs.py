@@ -1,4 +1,4 @@
-"""Measures a node's resource usage: `python -m clustrio.tools.dev.plan_costs`.
+"""Measures a node's resource usage: `python -m clustrio.tools.dev.capacity_costs`.
 
 It updates `measured.toml`. Run it on an idle machine after changing the data structures or the
 request path.
@@ -15,15 +15,15 @@ from typing import Final
 import attrs
 
 from ... import __version__
+from ..capacity.model import Costs
 from ..local.server_process import CLUSTRIO, ServerProcess
-from ..plan.model import Costs
 from . import REPOSITORY_ROOT
 from .bench.measure import pin_to_cpu, reserve_server_cpu, run_load
 from .bench.migration import METHOD_ATOMIC, move_atomically
 from .bench.migration import measure as move_slots
 from .bench.workloads import Workload
 
-MEASURED_COSTS_PATH: Final = REPOSITORY_ROOT / "tools" / "plan" / "measured.toml"
+MEASURED_COSTS_PATH: Final = REPOSITORY_ROOT / "tools" / "capacity" / "measured.toml"
 _KEY_BYTES: Final = 16
 _VALUE_BYTES: Final = 64
 _BATCH_SIZE: Final = 1000
@@ -109,7 +109,7 @@ def _migration_bytes_per_s(bytes_per_key: float) -> float:
 
 def main(arguments: Sequence[str]) -> int:
     if arguments:
-        print("usage: python -m clustrio.tools.dev.plan_costs", file=sys.stderr)
+        print("usage: python -m clustrio.tools.dev.capacity_costs", file=sys.stderr)
         return 2
     lines = [
         f"{name} = {value!r}".replace("'", '"') for name, value in attrs.asdict(measure()).items()

@@ -1,4 +1,4 @@
-"""Tests of `clustrio plan --from`, and of calculations on miss-ratio curves."""
+"""Tests of `clustrio capacity --from`, and of calculations on miss-ratio curves."""
 
 import json
 from collections.abc import Sequence
@@ -6,9 +6,9 @@ from collections.abc import Sequence
 import pytest
 
 from clustrio import LocalCluster, Server
+from clustrio.tools.capacity.cli import main
+from clustrio.tools.capacity.hit_ratio import describe_required_memory
 from clustrio.tools.observe.miss_ratio import MissRatioCurve, combine_curves, parse_curve
-from clustrio.tools.plan.cli import main
-from clustrio.tools.plan.hit_ratio import describe_required_memory
 
 from ..support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
 

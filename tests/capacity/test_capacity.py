@@ -1,4 +1,4 @@
-"""Tests of `clustrio plan`: calculations, units and output."""
+"""Tests of `clustrio capacity`: calculations, units and output."""
 
 import json
 from pathlib import Path
@@ -6,9 +6,9 @@ from xml.etree import ElementTree
 
 import pytest
 
-from clustrio.tools.plan.cli import main
-from clustrio.tools.plan.model import NO_COSTS, Costs, ExpectedLoad, NodeMachine, make_plan
-from clustrio.tools.plan.units import (
+from clustrio.tools.capacity.cli import main
+from clustrio.tools.capacity.model import NO_COSTS, Costs, ExpectedLoad, NodeMachine, make_plan
+from clustrio.tools.capacity.units import (
     format_bytes,
     parse_bandwidth,
     parse_bytes,
@@ -28,8 +28,8 @@ MACHINE = NodeMachine(memory_bytes=10 * GB, usable_memory_fraction=1.0, network_
 def test_plan_matches_naive_estimate_with_whiteboard_and_exceeds_it_without(
     data: str, memory: str, use: str, nodes: int, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    common = ["--data", data, "--memory", memory, "--use", use, "--json"]
-    assert main([*common, "--whiteboard", "--replicas", "0"]) == 0
+    common = ["--data", data, "--memory", memory, "--usable-memory", use, "--json"]
+    assert main([*common, "--no-overhead", "--replicas", "0"]) == 0
     assert json.loads(capsys.readouterr().out)["nodes"] == nodes
     assert main(common) == 0
     # Keys, bookkeeping and replicas need memory, too.
@@ -37,7 +37,7 @@ def test_plan_matches_naive_estimate_with_whiteboard_and_exceeds_it_without(
 
 
 @pytest.mark.parametrize(
-    ("workload", "decided_by", "primaries"),
+    ("workload", "bottleneck", "primaries"),
     [
         (ExpectedLoad(100 * GB // 200, 50, 50, 0), "memory", 10),
         (ExpectedLoad(1000, 50, 50, 0, reads_per_s=600_000), "processor", 10),
@@ -46,10 +46,10 @@ def test_plan_matches_naive_estimate_with_whiteboard_and_exceeds_it_without(
     ],
 )
 def test_capacity_plan_is_sized_by_scarcest_resource(
-    workload: ExpectedLoad, decided_by: str, primaries: int
+    workload: ExpectedLoad, bottleneck: str, primaries: int
 ) -> None:
     plan = make_plan(workload, MACHINE, 1, COSTS)
-    assert (plan.decided_by, plan.primaries, plan.nodes) == (decided_by, primaries, 2 * primaries)
+    assert (plan.bottleneck, plan.primaries, plan.nodes) == (bottleneck, primaries, 2 * primaries)
 
 
 def test_capacity_plan_counts_ttl_memory_and_replication_traffic() -> None:
@@ -65,11 +65,11 @@ def test_capacity_plan_compression_saves_memory_but_not_disk_or_network() -> Non
         for ratio in (1, 3)
     )
     assert (plain.primaries, compressed.primaries) == (12, 4)
-    assert compressed.memory_share == pytest.approx(plain.memory_share)
+    assert compressed.memory_utilization == pytest.approx(plain.memory_utilization)
     assert plain.uncompressed_bytes_per_node == plain.data_bytes_per_node
     assert plain.disk_bytes_per_node == 3 * MACHINE.memory_bytes
     # Each node has three times as many keys.
-    for name in ("uncompressed_bytes_per_node", "disk_bytes_per_node", "replica_copy_s"):
+    for name in ("uncompressed_bytes_per_node", "disk_bytes_per_node", "full_sync_s"):
         assert getattr(compressed, name) == pytest.approx(3 * getattr(plain, name))
     assert compressed.network_bytes_per_s == pytest.approx(3 * plain.network_bytes_per_s)
     assert compressed.rebalance_s * 5 == pytest.approx(plain.rebalance_s * 13)
@@ -112,7 +112,7 @@ def test_plan_prints_table_and_writes_svg(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "plan.svg"
-    assert main(["--keys", "1G", "--reads", "1M", "--picture", str(path)]) == 0
+    assert main(["--keys", "1G", "--reads", "1M", "--chart", str(path)]) == 0
     out = capsys.readouterr().out
     assert "primaries needed for memory" in out
     assert "Measured with Clustrio" in out

@@ -42,7 +42,7 @@ def _argparse_type(parse: Callable[[str], Any]) -> Callable[[str], Any]:
 
 
 def make_parser() -> argparse.ArgumentParser:
-    parser = Parser(prog="clustrio plan", description=__doc__)
+    parser = Parser(prog="clustrio capacity", description=__doc__)
     add = parser.add_argument
     size = parser.add_mutually_exclusive_group(required=True)
     size.add_argument(
@@ -65,7 +65,7 @@ def make_parser() -> argparse.ArgumentParser:
         help="with --from, the target hit ratio, such as 95%%",
     )
     add(
-        "--value",
+        "--value-size",
         type=_argparse_type(parse_bytes),
         default=1024,
         metavar="SIZE",
@@ -105,7 +105,7 @@ def make_parser() -> argparse.ArgumentParser:
     )
     _add_deployment_options(parser)
     add("--json", action="store_true", help="print the plan as JSON")
-    add("--picture", type=Path, metavar="FILE", help="save a chart of the plan as SVG")
+    add("--chart", type=Path, metavar="FILE", help="save a chart of the plan as SVG")
     add("--simulate", action="store_true", help="simulate a cluster of that size in virtual time")
     add_connection_options(parser)
     return parser
@@ -122,7 +122,7 @@ def _add_deployment_options(parser: argparse.ArgumentParser) -> None:
         help="memory per machine (default: 64GB)",
     )
     add(
-        "--use", type=_argparse_type(parse_percentage), default="90%", metavar="SHARE",
+        "--usable-memory", type=_argparse_type(parse_percentage), default="90%", metavar="SHARE",
         help="percentage of --memory available for data; the rest is reserved for the system, "
         "and maxmemory auto uses at most 85%% (default: 90%%)",
     )  # fmt: skip
@@ -134,7 +134,7 @@ def _add_deployment_options(parser: argparse.ArgumentParser) -> None:
         help="network bandwidth per machine (default: 10Gbit)",
     )
     add(
-        "--whiteboard", action="store_true",
+        "--no-overhead", action="store_true",
         help="count only the values and ignore all overhead, like a back-of-the-envelope estimate",
     )  # fmt: skip
 
@@ -147,31 +147,31 @@ def main(arguments: Sequence[str]) -> int:
     if options.address is not None:
         return hit_ratio.print_hit_ratio_report(options)
     if options.hit_ratio is not None:
-        print("clustrio plan: --hit-ratio requires --from HOST:PORT", file=sys.stderr)
+        print("clustrio capacity: --hit-ratio requires --from HOST:PORT", file=sys.stderr)
         return 2
-    costs = NO_COSTS if options.whiteboard else measured_costs()
+    costs = NO_COSTS if options.no_overhead else measured_costs()
     workload = ExpectedLoad(
-        keys=options.keys or -(-options.data // options.value),
-        key_bytes=0 if options.whiteboard else options.key_size,
-        value_bytes=options.value,
+        keys=options.keys or -(-options.data // options.value_size),
+        key_bytes=0 if options.no_overhead else options.key_size,
+        value_bytes=options.value_size,
         expiring_share=options.expiring,
         reads_per_s=options.reads,
         writes_per_s=options.writes,
         compression_ratio=options.compression,
     )
-    machine = NodeMachine(options.memory, options.use, options.network)
+    machine = NodeMachine(options.memory, options.usable_memory, options.network)
     try:
         plan = make_plan(workload, machine, options.replicas, costs)
     except ValueError as failure:
-        print(f"clustrio plan: {failure}", file=sys.stderr)
+        print(f"clustrio capacity: {failure}", file=sys.stderr)
         return 1
     if options.json:
         document = {"nodes": plan.nodes, **attrs.asdict(plan), "measured": attrs.asdict(costs)}
         print(json.dumps(document, indent=1, default=str))
     else:
         print("\n".join(format_plan(plan, costs)))
-    if options.picture is not None:
-        options.picture.write_text(draw_utilization_chart(plan), encoding="utf-8")
+    if options.chart is not None:
+        options.chart.write_text(draw_utilization_chart(plan), encoding="utf-8")
     if options.simulate:
         from ..sim import main as simulate
 
@@ -189,26 +189,26 @@ def format_plan(plan: Sizing, costs: Costs) -> list[str]:
     needed = ", ".join(f"{name} {count:,}" for name, count in plan.needed.items())
     rows = [
         ("nodes", f"{plan.nodes:,}", f"{plan.primaries:,} primaries, {plan.replicas:,} replicas"),
-        ("decided by", plan.decided_by, f"primaries needed for {needed}"),
+        ("decided by", plan.bottleneck, f"primaries needed for {needed}"),
         ("data per node", format_bytes(plan.data_bytes_per_node),
-         f"{plan.bytes_per_key:,.0f} bytes per key; {plan.memory_share:.0%} of the memory"),
+         f"{plan.bytes_per_key:,.0f} bytes per key; {plan.memory_utilization:.0%} of the memory"),
         ("slots per node", f"{plan.slots_per_node:,.0f}", ""),
     ]  # fmt: skip
     is_compressed = plan.uncompressed_bytes_per_node > plan.data_bytes_per_node
     if is_compressed:
         text = "per node, in snapshots, full syncs and slot migrations"
         rows.append(("uncompressed", format_bytes(plan.uncompressed_bytes_per_node), text))
-    if plan.processor_share:
+    if plan.cpu_utilization:
         text = f"of one core; more than {MAX_UTILIZATION:.0%} increases latency"
         text += "; excludes compression" if is_compressed else ""
-        rows.append(("processor", f"{plan.processor_share:.0%}", text))
+        rows.append(("processor", f"{plan.cpu_utilization:.0%}", text))
     if plan.network_bytes_per_s:
         rows.append(("network", f"{format_bytes(plan.network_bytes_per_s)}/s", "per primary"))
     if costs is not NO_COSTS:
         rows += [
             ("disk per node", format_bytes(plan.disk_bytes_per_node),
              "to rewrite the AOF when the memory is full"),
-            ("lost machine", format_duration(plan.replica_copy_s),
+            ("lost machine", format_duration(plan.full_sync_s),
              "to sync a new replica; the existing replica takes over immediately"),
             ("one more node", format_duration(plan.rebalance_s), "to move its share of the slots"),
         ]  # fmt: skip

@@ -8,12 +8,14 @@ def draw_utilization_chart(plan: Sizing) -> str:
     """Return an SVG chart with a bar from 0% to 100% for each resource."""
     canvas = Canvas(width=720, left=90, end_ms=1.0)
     title = f"{plan.primaries:,} primaries and {plan.replicas:,} replicas"
-    canvas.heading(f"{title}, decided by {plan.decided_by}")
+    canvas.heading(f"{title}, decided by {plan.bottleneck}")
     max_primaries = max(plan.needed.values()) or 1
     for name, count in plan.needed.items():
         # The bottleneck resource is at its limit, and the others are scaled relative to it.
-        share = plan.memory_share if name == "memory" else MAX_UTILIZATION * count / max_primaries
-        css_class = "n0" if name == plan.decided_by else "soft"
+        share = (
+            plan.memory_utilization if name == "memory" else MAX_UTILIZATION * count / max_primaries
+        )
+        css_class = "n0" if name == plan.bottleneck else "soft"
         canvas.row(name, [Bar(0, 1, "faint", "100%"), Bar(0, share, css_class, f"{share:.0%}")])
         canvas.text(canvas.x(share) + 6, canvas.top - ROW_HEIGHT + BAR_HEIGHT - 2, f"{share:.0%}")
     return canvas.svg(title)

@@ -78,7 +78,7 @@ class Sizing:
     primaries: int
     #: The total number of replicas in the cluster.
     replicas: int
-    decided_by: str
+    bottleneck: str
     #: The number of primaries required for memory, CPU time and network.
     needed: Mapping[str, int]
     #: The memory of a key and of a node's data, after compression.
@@ -89,13 +89,13 @@ class Sizing:
     #: The disk space that a node needs for its AOF once its memory is full.
     disk_bytes_per_node: float
     #: The fraction of each machine's memory that is used.
-    memory_share: float
-    processor_share: float
+    memory_utilization: float
+    cpu_utilization: float
     #: The combined inbound and outbound traffic per primary.
     network_bytes_per_s: float
     slots_per_node: float
     #: The time to sync a new replica after a machine has failed.
-    replica_copy_s: float
+    full_sync_s: float
     #: The time to move slots to an additional primary.
     rebalance_s: float
 
@@ -127,10 +127,10 @@ def make_plan(
         "processor": math.ceil(busy_us / 1e6 / MAX_UTILIZATION),
         "network": math.ceil(traffic / (machine.network_bytes_per_s * MAX_UTILIZATION)),
     }
-    decided_by = max(needed, key=lambda name: needed[name])
-    primaries = needed[decided_by]
+    bottleneck = max(needed, key=lambda name: needed[name])
+    primaries = needed[bottleneck]
     if primaries < MIN_PRIMARIES:
-        decided_by, primaries = "majority", MIN_PRIMARIES
+        bottleneck, primaries = "majority", MIN_PRIMARIES
     if primaries > SLOT_COUNT:
         raise ValueError(
             f"{primaries:,} primaries are needed, but there are only {SLOT_COUNT:,} slots: "
@@ -140,17 +140,17 @@ def make_plan(
     return Sizing(
         primaries=primaries,
         replicas=primaries * replicas_per_primary,
-        decided_by=decided_by,
+        bottleneck=bottleneck,
         needed=needed,
         bytes_per_key=per_key / workload.compression_ratio,
         data_bytes_per_node=per_node,
         uncompressed_bytes_per_node=copied_bytes,
         disk_bytes_per_node=_DISK_FACTOR * machine.memory_bytes * workload.compression_ratio,
-        memory_share=(per_node + costs.node_bytes) / machine.memory_bytes,
-        processor_share=busy_us / 1e6 / primaries,
+        memory_utilization=(per_node + costs.node_bytes) / machine.memory_bytes,
+        cpu_utilization=busy_us / 1e6 / primaries,
         network_bytes_per_s=traffic / primaries,
         slots_per_node=SLOT_COUNT / primaries,
-        replica_copy_s=copied_bytes / min(costs.copy_bytes_per_s, machine.network_bytes_per_s),
+        full_sync_s=copied_bytes / min(costs.copy_bytes_per_s, machine.network_bytes_per_s),
         rebalance_s=uncompressed_bytes
         / (primaries + 1)
         / min(costs.move_bytes_per_s, machine.network_bytes_per_s),

@@ -1,0 +1,1 @@
+"""`clustrio capacity`: estimate how many nodes a workload needs."""

@@ -1,1 +1,0 @@
-"""`clustrio plan`: estimate how many nodes a workload needs."""
