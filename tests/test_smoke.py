@@ -51,7 +51,7 @@ def test_embedded_server_handles_binary_values_expiry_and_json() -> None:
         assert (client.info("server")["clustrio_core"] == "compiled") == IS_COMPILED
         client.set("code", _BINARY_VALUE, ex=600)
         assert client.get("code") == _BINARY_VALUE
-        server.advance(600)
+        server.advance_clock(600)
         assert client.get("code") is None
         client.json().set("document", "$", {"list": [1, 2]})
         assert client.json().arrlen("document", "$.list") == [2]

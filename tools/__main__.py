@@ -47,8 +47,8 @@ _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
     "Inject faults": {
         "kill": Subcommand(".laboratory.control.cli", "crash a node", ("kill",)),
         "pause": Subcommand(".laboratory.control.cli", "freeze a node", ("pause",)),
-        "cut": Subcommand(
-            ".laboratory.control.cli", "partition a node from the other nodes", ("cut",)
+        "isolate": Subcommand(
+            ".laboratory.control.cli", "partition a node from the other nodes", ("isolate",)
         ),
         "slow": Subcommand(".laboratory.control.cli", "add network latency to a node", ("slow",)),
         "heal": Subcommand(
@@ -63,10 +63,10 @@ _SUBCOMMAND_GROUPS: Final[Mapping[str, Mapping[str, Subcommand]]] = {
         "failover": Subcommand(
             ".laboratory.control.cli", "promote a replica to primary", ("failover",)
         ),
-        "script": Subcommand(
+        "inject-error": Subcommand(
             ".laboratory.control.cli",
             "make a node answer the next requests for a key with an error",
-            ("script",),
+            ("inject-error",),
         ),
         "events": Subcommand(
             ".laboratory.control.cli", "stream cluster events as JSON", ("events",)

@@ -126,7 +126,7 @@ async def test_failure_of_parallel_cache_requests_raises_single_unavailable_erro
 
 async def test_cached_function_returns_value_despite_busy_script_error() -> None:
     with LocalCluster(1, 0, seed=1) as cluster:
-        cluster.script("BUSY It is running a script", key="busy:1")
+        cluster.inject_error("BUSY It is running a script", key="busy:1")
         async with Cache(cluster.url, timeout="1m") as cache:
             value = cache.of("busy:{id}", ttl="1h")(identity)
             assert await value(1) == 1

@@ -115,8 +115,8 @@ def test_local_cluster_starts_and_stops_nodes_when_shape_changes() -> None:
     with filled_cluster() as local, ControlPort(local) as control:
         remote = RemoteCluster(control.address)
         with pytest.raises(LocalServerError, match="requires 200 nodes"):
-            remote.act("/shape", shards=100, replicas=1)
-        remote.act("/shape", shards=5, replicas=0)
+            remote.send_action("/shape", shards=100, replicas=1)
+        remote.send_action("/shape", shards=5, replicas=0)
         wait_for(lambda: len(remote.addresses) == len(local.nodes) == 5)
         # Any client may set the shape.
         local.node(2).call("CLUSTER", "SHAPE", 6, 0)

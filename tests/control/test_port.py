@@ -96,7 +96,7 @@ def test_partitioned_primary_accepts_write_that_is_reported_as_lost(
 ) -> None:
     local.nodes[2].call("SET", "a", "kept")
     local.nodes[2].call("WAIT", 1, 0)
-    cluster.cut(3)
+    cluster.isolate(3)
     assert local.nodes[2].call("SET", "a", "lost") == b"OK"
     assert cluster.wait_for("stepped")["n"] == 3
     with pytest.raises(CallError, match="CLUSTERDOWN"):
@@ -122,7 +122,7 @@ def test_control_cli_slows_and_heals_node_and_reports_errors(
 
 
 def test_scripted_error_reply_is_returned_once(cluster: RemoteCluster, local: LocalCluster) -> None:
-    cluster.script("TRYAGAIN", key="key", command="GET")
+    cluster.inject_error("TRYAGAIN", key="key", command="GET")
     owner = local.primary_of("key")
     with pytest.raises(CallError, match="TRYAGAIN"):
         owner.call("GET", "key")
@@ -135,7 +135,7 @@ def test_control_port_move_emits_slots_event(unshared: LocalCluster) -> None:
     slots = nodes["slots"]
     assert isinstance(slots, list)
     owners = sorted({owner for _, _, owner in slots})
-    cluster.move(owners[0], owners[1], 100)
+    cluster.move_slots(owners[0], owners[1], 100)
     moved = cluster.wait_for("slots")
     assert (moved["from"], moved["to"], moved["why"]) == (owners[0], owners[1], "moved")
 
@@ -248,5 +248,5 @@ def test_wipe_and_reshape_require_self_managed_cluster(cluster: RemoteCluster) -
     with pytest.raises(LocalServerError, match="up --join"):
         cluster.wipe(1)
     with pytest.raises(LocalServerError, match="up --join"):
-        cluster.act("/shape", shards=4, replicas=1)
+        cluster.send_action("/shape", shards=4, replicas=1)
     assert "plan" not in cluster.describe()

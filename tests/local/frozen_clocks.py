@@ -79,7 +79,7 @@ def test_keys_expire_by_the_frozen_clock(server: Server, freeze: Freeze, at_s: i
         assert client.get("code") is None
         assert client.ttl("session") == 3600 - 61
         wait_for(lambda: client.dbsize() == 2)
-        server.advance(3600)
+        server.advance_clock(3600)
         assert client.get("session") is None
 
 

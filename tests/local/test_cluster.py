@@ -51,7 +51,7 @@ def test_local_cluster_serves_keys_and_all_nodes_agree_on_topology(
         assert client.set(f"key{number}", number)
     assert client.get("key7") == b"7"
     snapshot = cluster.snapshot()
-    assert snapshot.is_agreed
+    assert snapshot.nodes_agree
     assert len(snapshot.views) == 6
     assert str(snapshot).count("state ok") == 6
     assert {cluster.primary_of(f"key{number}").index for number in range(20)} == {0, 1, 2}
@@ -119,7 +119,7 @@ def test_local_cluster_reset_restores_nodes_roles_and_slots(cluster: LocalCluste
     cluster.pause(2)
     cluster.partition(3, [4, 5, 6])
     cluster.reset()
-    assert cluster.snapshot().is_agreed
+    assert cluster.snapshot().nodes_agree
     assert [cluster.primary_of_slot(slot).index for slot in (0, 6000, 16_383)] == [0, 1, 2]
 
 
@@ -252,22 +252,22 @@ def test_scripted_error_reply_is_returned_requested_number_of_times(cluster: Loc
     owner = cluster.primary_of("key")
     if is_redis_server(cluster):
         with pytest.raises(NotSupportedError):
-            cluster.script("TRYAGAIN", key="key")
+            cluster.inject_error("TRYAGAIN", key="key")
         return
     other = next(node for node in cluster.nodes[:3] if node is not owner)
-    cluster.script("ASK", command="GET", key="key", target=other)
+    cluster.inject_error("ASK", command="GET", key="key", target=other)
     assert owner.call("SET", "key", "value") == b"OK"
     with pytest.raises(CallError, match=rf"ASK {key_slot(b'key')} {other.address}"):
         owner.call("GET", "key")
     assert owner.call("GET", "key") == b"value"
     for kind in ("TRYAGAIN", "CLUSTERDOWN", "LOADING", "WRONG words of my own"):
-        cluster.script(kind, key="key", times=2)
+        cluster.inject_error(kind, key="key", times=2)
         for _ in range(2):
             with pytest.raises(CallError, match=kind):
                 owner.call("GET", "key")
         assert owner.call("GET", "key") == b"value"
-    cluster.script("LOADING", key="key")
-    cluster.clear_scripts()
+    cluster.inject_error("LOADING", key="key")
+    cluster.clear_injected_errors()
     assert owner.call("GET", "key") == b"value"
 
 
@@ -279,7 +279,7 @@ def test_redis_py_transparently_retries_scripted_tryagain(
     client.set("key", "value")
     other = next(node for node in cluster.nodes[:3] if node is not cluster.primary_of("key"))
     cluster.open_slot(key_slot(b"key"), other)
-    cluster.script("TRYAGAIN", command="get", key="key")
+    cluster.inject_error("TRYAGAIN", command="get", key="key")
     assert client.get("key") == b"value"
 
 
@@ -379,7 +379,7 @@ async def test_local_cluster_works_from_trio(mode: str) -> None:
         other = next(n for n in cluster.nodes if n is not cluster.primary_of("key"))
         await trio.to_thread.run_sync(cluster.migrate, key_slot(b"other"), other)
         await client.set("other", "value")
-        cluster.script("TRYAGAIN", key="key")
+        cluster.inject_error("TRYAGAIN", key="key")
         assert await client.get("key") == b"value"
         with pytest.raises(CallError, match="WRONGTYPE"):
             await client.call("LPUSH", "key", "value")

@@ -41,7 +41,7 @@ def test_local_cluster_errors_explain_invalid_arguments(cluster: LocalCluster) -
     with pytest.raises(LocalServerError, match="key must be str or bytes, not 5"):
         cluster.primary_of(5)  # type: ignore[arg-type]
     with pytest.raises(LocalServerError, match="Did you mean 'TRYAGAIN'"):
-        cluster.script("TRYAGIN", key="a")
+        cluster.inject_error("TRYAGIN", key="a")
     with pytest.raises(LocalServerError, match="'redis-serverx' is not on the PATH"):
         LocalCluster(server="redis-serverx")
     with pytest.raises(LocalServerError, match="not running"):

@@ -55,8 +55,8 @@ FAULTS: dict[str, tuple[FaultInjector, Callable[[LocalCluster], bool]]] = {
     "isolate": (lambda c: c.isolate(2), has_link_faults),
     "partition": (lambda c: c.partition(iter([2]), "clients"), has_link_faults),
     "slow": (lambda c: c.slow(2, 5), has_link_faults),
-    "script": (
-        lambda c: c.script("LOADING", command="time", node=2, times=9),
+    "inject_error": (
+        lambda c: c.inject_error("LOADING", command="time", node=2, times=9),
         lambda c: command_fails(c.node(2), "TIME"),
     ),
 }
@@ -87,7 +87,7 @@ def test_every_fault_of_a_server_has_the_same_name_in_a_cluster() -> None:
             and "Fault" in str(getattr(method, "__annotations__", {}).get("return"))
         }
 
-    assert faults_of(Server) == {"down", "kill", "pause", "script", "slow"}
+    assert faults_of(Server) == {"down", "kill", "pause", "inject_error", "slow"}
     assert faults_of(Server) < faults_of(LocalCluster) == {*FAULTS, "fill_disk"}
 
 
@@ -117,8 +117,8 @@ def test_undoing_a_fault_leaves_overlapping_faults_in_effect(shared: LocalCluste
         assert shared.relay.run(lambda rules: {*rules.slow.values()}) == {LinkDelay(1)}
     assert not has_link_faults(shared)
     shared.wait_for_ok()
-    with shared.script("LOADING", command="time", node=2):
-        shared.script("LOADING", command="lastsave", node=2).undo()
+    with shared.inject_error("LOADING", command="time", node=2):
+        shared.inject_error("LOADING", command="lastsave", node=2).undo()
         assert not command_fails(shared.node(2), "LASTSAVE")
         assert command_fails(shared.node(2), "TIME")
 

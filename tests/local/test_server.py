@@ -196,12 +196,12 @@ def test_advancing_clock_accepts_same_duration_strings_as_cache(server: Server) 
     client = server.client()
     client.set("short", 1, ex=5400)
     client.set("long", 1, ex=9000)
-    server.advance("1h30m")
+    server.advance_clock("1h30m")
     assert client.keys() == [b"long"]
     mistake: Any
     for mistake in ("an hour", None):
         with pytest.raises(LocalServerError, match=r'is not a duration: .*"1h30m"'):
-            server.advance(mistake)
+            server.advance_clock(mistake)
 
 
 def test_advancing_clock_expires_keys_and_hash_fields_immediately(server: Server) -> None:
@@ -214,13 +214,13 @@ def test_advancing_clock_expires_keys_and_hash_fields_immediately(server: Server
     pipeline.hexpire("h", 3600, "short")
     pipeline.execute()
     before_s = client.time()[0]
-    server.advance(timedelta(hours=1))
+    server.advance_clock(timedelta(hours=1))
     assert client.dbsize() == 496
     assert client.hkeys("h") == [b"long"]
     assert 3000 < client.ttl("1") <= 3600
     assert client.time()[0] >= before_s + 3600
     with pytest.raises(LocalServerError, match="forward"):
-        server.advance(-1)
+        server.advance_clock(-1)
 
 
 def test_advancing_clock_deletes_few_expired_keys_in_large_keyspace(server: Server) -> None:
@@ -229,7 +229,7 @@ def test_advancing_clock_deletes_few_expired_keys_in_large_keyspace(server: Serv
         caller.call("DEBUG", "POPULATE", 200_000)
     for number in range(20):
         client.expire(f"key:{number}", 3600)
-    server.advance(3600)
+    server.advance_clock(3600)
     assert client.dbsize() == 200_000 - 20
 
 
@@ -241,7 +241,7 @@ def test_advancing_clock_times_out_blpop_and_ages_pending_stream_entries(server:
     with ThreadPoolExecutor() as pool:
         popped = pool.submit(server.client(socket_timeout=60).blpop, ["list"], 3600)
         wait_for(lambda: client.info("clients")["blocked_clients"])
-        server.advance(3600)
+        server.advance_clock(3600)
         assert popped.result() is None
     assert len(client.xautoclaim("s", "g", "other", 3_600_000)[1]) == 1
     assert client.blpop(["list"], 0.01) is None
@@ -256,9 +256,9 @@ def test_advancing_clock_expires_cached_values_and_their_local_copies(server: Se
             return next(versions)
 
         wait_for(lambda: version.explain(1) == (0, "local copy"))
-        server.advance(timedelta(minutes=30))
+        server.advance_clock(timedelta(minutes=30))
         assert version(1) == 0
-        server.advance(timedelta(days=1))
+        server.advance_clock(timedelta(days=1))
         assert version(1) == 1
 
 
@@ -296,7 +296,7 @@ def test_embedded_server_reset_clears_all_state(server: Server, commands: list[s
 
 def test_embedded_server_reset_restores_clock_and_restarts_after_shutdown(server: Server) -> None:
     before_s = server.client().time()[0]
-    server.advance(timedelta(days=1))
+    server.advance_clock(timedelta(days=1))
     server.reset()
     assert server.client().time()[0] < before_s + 3600
     with closing(LocalConnection(server.port)) as caller, pytest.raises(ConnectionError):

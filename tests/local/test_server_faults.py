@@ -24,7 +24,7 @@ FAULTS: Final[dict[str, Callable[[Server], Any]]] = {
     "pause": Server.pause,
     "kill": Server.kill,
     "slow": lambda server: server.slow(HOUR_MS),
-    "script": lambda server: server.script("LOADING", times=99),
+    "inject_error": lambda server: server.inject_error("LOADING", times=99),
 }
 
 
@@ -94,7 +94,7 @@ def test_network_faults_can_change_while_the_server_is_stopped(
     with FAULTS[stopped](server):
         server.down()
         with pytest.raises(NodeDownError, match=r"call (resume|restart)\(\) first"):
-            server.advance(1)
+            server.advance_clock(1)
     assert_request_fails(server)
     with FAULTS[stopped](server):
         server.heal()
@@ -156,7 +156,7 @@ def test_server_without_directory_loses_data_on_restart(server: Server) -> None:
 def test_server_restart_keeps_persisted_data_and_advanced_clock(tmp_path: Path) -> None:
     with Server(tmp_path) as server:
         client = long_timeout_client(server)
-        server.advance("1d")
+        server.advance_clock("1d")
         client.set("key", "value", ex=3600)
         server.restart()
         assert 0 < client.ttl("key") <= 3600
@@ -220,26 +220,26 @@ def test_server_restart_keeps_tls_port(tmp_path: Path) -> None:
 
 def test_scripted_replies_match_by_key_and_by_command(server: Server) -> None:
     client = long_timeout_client(server)
-    server.script("READONLY", key="{a}1", times=2)
-    server.script("ERR no", command="PING")
+    server.inject_error("READONLY", key="{a}1", times=2)
+    server.inject_error("ERR no", command="PING")
     assert client.set("{a}2", 1)
     for _ in range(2):
         with pytest.raises(redis.ReadOnlyError):
             client.set("{a}1", 1)
     assert client.set("{a}1", 1, nx=True)
-    with server.script("LOADING", command="get"), server.pause():
+    with server.inject_error("LOADING", command="get"), server.pause():
         pass
     with pytest.raises(redis.ResponseError, match=r"^no$"):
         client.ping()
     assert client.get("{a}1") == b"1"
-    server.script("LOADING")
+    server.inject_error("LOADING")
     with server.pause():
-        server.clear_scripts()
+        server.clear_injected_errors()
     assert client.get("{a}1") == b"1"
     with pytest.raises(LocalServerError, match="Did you mean 'READONLY'"):
-        server.script("READONY")
+        server.inject_error("READONY")
     with pytest.raises(LocalServerError, match="Did you mean 'hgetall'"):
-        server.script("LOADING", command="hgetal")
+        server.inject_error("LOADING", command="hgetal")
 
 
 @pytest.mark.parametrize(
@@ -249,7 +249,7 @@ def test_scripted_replies_match_by_key_and_by_command(server: Server) -> None:
 def test_scripted_replies_match_subcommands_and_module_commands(
     server: Server, command: str, request_text: str
 ) -> None:
-    server.script("LOADING", command=command)
+    server.inject_error("LOADING", command=command)
     with closing(LocalConnection(server.port)) as caller, pytest.raises(CallError, match="LOADING"):
         caller.call(*request_text.split())
 

@@ -36,7 +36,9 @@ def test_playground_promotes_replica_of_killed_primary() -> None:
     assert event_kinds(playground.take_events())[-1] == "ready"
 
 
-@pytest.mark.parametrize(("fault", "refuses"), [("kill", True), ("pause", False), ("cut", False)])
+@pytest.mark.parametrize(
+    ("fault", "refuses"), [("kill", True), ("pause", False), ("isolate", False)]
+)
 def test_playground_detects_only_crashes_before_node_timeout(fault: str, refuses: bool) -> None:
     playground = Playground(seed=7)
     playground.act(fault, 1, {})
@@ -58,7 +60,7 @@ def test_deep_copy_of_playground_produces_same_events() -> None:
     playground.run(1000)
     twin = copy.deepcopy(playground)
     for each in (playground, twin):
-        each.act("cut", 2, {})
+        each.act("isolate", 2, {})
         each.run(5000)
         each.act("heal", 2, {})
         each.act("move", 3, {"to": 1, "count": 500})

@@ -154,7 +154,7 @@ def test_plugin_gives_each_test_empty_and_healthy_cluster(pytester: pytest.Pytes
             redis_cluster.set("key", "value")
             redis_cluster_proc.kill(6)
             redis_cluster_proc.partition(1, [2, 3])
-            redis_cluster_proc.script("LOADING", key="key", times=100)
+            redis_cluster_proc.inject_error("LOADING", key="key", times=100)
 
         def test_finds_all_well(redis_cluster, redis_cluster_proc):
             assert redis_cluster.get("key") is None

@@ -17,7 +17,7 @@ def test_blocking(redis_client, redis_server, again):
     assert redis_client.config_get("maxmemory") == {"maxmemory": "0"}
     redis_client.config_set("maxmemory", "1gb")
     redis_client.set("code", 1, ex=60)
-    redis_server.advance(60)
+    redis_server.advance_clock(60)
     assert redis_client.get("code") is None
 
 @pytest.mark.asyncio

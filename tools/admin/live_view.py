@@ -32,7 +32,7 @@ from .topology import Cluster
 _ENTER_ALTERNATE_SCREEN: Final = "\033[?1049h\033[?25l"
 _LEAVE_ALTERNATE_SCREEN: Final = "\033[?25h\033[?1049l"
 _REDRAW_INTERVAL_S: Final = 1.0
-_HEALTH_BY_FAULT: Final = {"kill": "down", "pause": "paused", "cut": "cut off", "slow": "slow"}
+_HEALTH_BY_FAULT: Final = {"kill": "down", "pause": "paused", "isolate": "cut off", "slow": "slow"}
 #: Events left out of the log, because every node reports them and the table already shows them.
 _UNLOGGED_EVENTS: Final = frozenset({"state", "epoch", "healthy"})
 
@@ -153,9 +153,9 @@ class LiveView:
             verb = "heal"
         try:
             if verb == "shape":
-                self._control.act("/shape", **row)
+                self._control.send_action("/shape", **row)
             else:
-                self._control.act(f"/nodes/{row['number']}/{verb}")
+                self._control.send_action(f"/nodes/{row['number']}/{verb}")
         except LocalServerError as failure:
             text = str(failure)
             self._schedule_callback(lambda: setattr(self._dashboard, "message", text))

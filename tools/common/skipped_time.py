@@ -1,4 +1,4 @@
-"""A monotonic clock that includes the time skipped by `Server.advance` in this process.
+"""A monotonic clock that includes the time skipped by `Server.advance_clock` in this process.
 
 `clustrio.Cache` uses it to expire local copies, since an invalidation from the server would arrive
 too late. The clock is shared by all servers and caches, which is harmless because it's always safe

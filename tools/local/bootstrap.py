@@ -64,7 +64,7 @@ def wait_for_agreement(nodes: Sequence[Node], count: int | None = None) -> None:
     def missing() -> str:
         snapshot = take_snapshot(nodes)
         is_complete = count is None or len(snapshot.views[0].nodes) == count
-        return "" if is_complete and snapshot.is_agreed else "not yet"
+        return "" if is_complete and snapshot.nodes_agree else "not yet"
 
     wait_until("one view", missing, nodes)
 

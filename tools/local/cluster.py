@@ -342,7 +342,7 @@ class LocalCluster:
                 # With a higher timeout, nodes take longer to clear a failure flag.
                 ends_at_s = monotonic() + self._stall_timeout_s()
             snapshot = Snapshot(tuple(views))
-            return check(self.nodes, snapshot) if self._is_formed else snapshot.silent
+            return check(self.nodes, snapshot) if self._is_formed else snapshot.unresponsive_summary
 
         return wait_until("the cluster is ready", missing, self.nodes, self._start_timeout_s)
 
@@ -751,7 +751,7 @@ class LocalCluster:
             return {self.node(side).index}
         return {index for each in side for index in self._indexes(each)}
 
-    def pairs(
+    def links_between(
         self, a: PartitionSide, b: PartitionSide, *, one_way: bool = False
     ) -> set[EndpointPair]:
         """Return the links between two sides, as (sender, receiver) pairs of node indexes.
@@ -778,7 +778,7 @@ class LocalCluster:
     def _cut(
         self, a: PartitionSide, b: PartitionSide, *, one_way: bool = False
     ) -> Callable[[], None]:
-        pairs = self.pairs(a, b, one_way=one_way)
+        pairs = self.links_between(a, b, one_way=one_way)
         sides = [", ".join(map(_side_name, sorted(self._indexes(side)))) for side in (a, b)]
         self._record_change(f"{sides[0]} was cut off from {sides[1]}")
         return self._add_link_fault(pairs, None)
@@ -839,7 +839,7 @@ class LocalCluster:
         if a is None:
             self.relay.run(LinkFaults.heal_all)
             return
-        pairs = self.pairs(a, self._all_endpoints if b is None else b)
+        pairs = self.links_between(a, self._all_endpoints if b is None else b)
         self.relay.run(lambda rules: rules.heal(cuts=pairs, slow=pairs))
 
     @property
@@ -864,7 +864,7 @@ class LocalCluster:
         towards: only affect the links between the node and this side.
         """
         slowness = LinkDelay(latency_ms, jitter_ms, loss)
-        pairs = self.pairs(node, self._all_endpoints if towards is None else towards)
+        pairs = self.links_between(node, self._all_endpoints if towards is None else towards)
         return self._fault(self._prepare_fault_target(node), self._add_link_fault(pairs, slowness))
 
     # --- disks ------------------------------------------------------------------------------
@@ -961,7 +961,7 @@ class LocalCluster:
 
     # --- scripted replies -------------------------------------------------------------------------
 
-    def script(
+    def inject_error(
         self,
         reply: str,
         *,
@@ -982,12 +982,12 @@ class LocalCluster:
         node: the node that sends the reply. Defaults to the owner of the slot.
         target: the node that ASK or MOVED redirects to.
         times: the number of requests to answer this way. Unused replies are discarded at the end of
-            the `with` block, or by `clear_scripts()`.
+            the `with` block, or by `clear_injected_errors()`.
         """
         if key is not None:
             slot = key_slot(key if isinstance(key, bytes) else key.encode())
         if node is None and slot is None:
-            raise LocalServerError("script() needs a key, a slot or a node")
+            raise LocalServerError("inject_error() needs a key, a slot or a node")
         responder = self.primary_of_slot(slot or 0) if node is None else self.node(node)
         address = (responder if target is None else self.node(target)).address
         rule = ScriptedReply(
@@ -1001,8 +1001,8 @@ class LocalCluster:
         discard = partial(self.engine.discard_script, responder.index, rule)
         return self._fault(responder, lambda: responder.is_running and discard())
 
-    def clear_scripts(self) -> None:
-        """Discard all pending scripted replies."""
+    def clear_injected_errors(self) -> None:
+        """Discard all injected errors that haven't been sent yet."""
         if not self._has_scripted_replies:
             return
         for node in self.nodes:
@@ -1029,7 +1029,7 @@ class LocalCluster:
             )
         self.heal()
         self.free_disk()
-        self.clear_scripts()
+        self.clear_injected_errors()
         self._slots_at_fault.clear()
         if not self._is_altered and is_in_initial_state(self.nodes, self._plans):
             for node in self.nodes[: self.primaries]:

@@ -58,49 +58,51 @@ class RemoteCluster:
 
     def kill(self, node: int) -> int:
         """Kill a node to simulate a crash."""
-        return self.act(f"/nodes/{node}/kill")
+        return self.send_action(f"/nodes/{node}/kill")
 
     def pause(self, node: int) -> int:
         """Freeze a node."""
-        return self.act(f"/nodes/{node}/pause")
+        return self.send_action(f"/nodes/{node}/pause")
 
-    def cut(self, node: int) -> int:
+    def isolate(self, node: int) -> int:
         """Partition a node from the other nodes. Clients can still reach it."""
-        return self.act(f"/nodes/{node}/cut")
+        return self.send_action(f"/nodes/{node}/isolate")
 
     def slow(self, node: int, ms: int = 200) -> int:
         """Delay each reply from a node by up to `ms` milliseconds."""
-        return self.act(f"/nodes/{node}/slow", ms=ms)
+        return self.send_action(f"/nodes/{node}/slow", ms=ms)
 
     def heal(self, node: int) -> int:
         """Remove all injected faults from a node."""
-        return self.act(f"/nodes/{node}/heal")
+        return self.send_action(f"/nodes/{node}/heal")
 
     def restart(self, node: int) -> int:
         """Kill a node and restart it."""
-        return self.act(f"/nodes/{node}/restart")
+        return self.send_action(f"/nodes/{node}/restart")
 
     def wipe(self, node: int) -> int:
         """Delete a node's data and restart it empty. Requires `clustrio up --join`."""
-        return self.act(f"/nodes/{node}/wipe")
+        return self.send_action(f"/nodes/{node}/wipe")
 
     def failover(self, node: int) -> int:
         """Promote a replica. If `node` is a primary, promote its first replica."""
-        return self.act(f"/nodes/{node}/failover")
+        return self.send_action(f"/nodes/{node}/failover")
 
-    def move(self, source: int, target: int, count: int) -> int:
+    def move_slots(self, source: int, target: int, count: int) -> int:
         """Move slots from one primary to another."""
-        return self.act("/slots/move", **{"from": source, "to": target, "count": count})
+        return self.send_action("/slots/move", **{"from": source, "to": target, "count": count})
 
     def add_node(self, replica_of: int | None = None) -> int:
         """Add a replica of `replica_of` or, by default, a primary with a share of the slots."""
-        return self.act("/nodes", replica_of=replica_of)
+        return self.send_action("/nodes", replica_of=replica_of)
 
-    def script(self, reply: str, *, key: str, command: str | None = None, times: int = 1) -> int:
+    def inject_error(
+        self, reply: str, *, key: str, command: str | None = None, times: int = 1
+    ) -> int:
         """Answer the next requests for a key with TRYAGAIN, CLUSTERDOWN or a custom error."""
-        return self.act("/say", key=key, reply=reply, times=times, command=command)
+        return self.send_action("/inject-error", key=key, reply=reply, times=times, command=command)
 
-    def act(self, path: str, **body: object) -> int:
+    def send_action(self, path: str, **body: object) -> int:
         """Send an action to the control port, raising LocalServerError if it fails."""
         with self._open("POST", path, body, self._timeout_s) as response:
             self._last_sequence_number = int(json.load(response)["seq"])
@@ -124,19 +126,19 @@ class RemoteCluster:
             except TimeoutError:
                 return
 
-    def wait_for(self, what: str, timeout_s: float = 30.0) -> Event:
+    def wait_for(self, kind: str, timeout_s: float = 30.0) -> Event:
         """Return the first event of a kind since the last action, or raise WaitTimeoutError."""
         deadline_s = time.monotonic() + timeout_s
         seen = []
         for event in self.events(self._last_sequence_number, timeout_s):
-            if event["what"] == what:
+            if event["what"] == kind:
                 return event
             if event["what"] != "load":
                 seen.append(json.dumps(event))
             if time.monotonic() > deadline_s:
                 break
         happened = "\n".join(seen) or "nothing"
-        raise WaitTimeoutError(f"no {what!r} event within {timeout_s} s; received:\n{happened}")
+        raise WaitTimeoutError(f"no {kind!r} event within {timeout_s} s; received:\n{happened}")
 
     def _open(self, method: str, path: str, body: object, timeout_s: float | None) -> HTTPResponse:
         parts = urlsplit(self.address.url)

@@ -57,7 +57,7 @@ class Server:
     with clustrio.Server() as server:
         client = server.client()
         client.set("code", "1234", ex=60)
-        server.advance(61)
+        server.advance_clock(61)
         assert client.get("code") is None
     ```
 
@@ -121,7 +121,7 @@ class Server:
                 raise AttributeError(
                     f"Server has no attribute {name!r}: to configure the server, use "
                     "Server(options={...}); to inject a fault, call down(), pause(), kill(), "
-                    "slow() or script()"
+                    "slow() or inject_error()"
                 )
             super().__setattr__(name, value)
 
@@ -424,7 +424,7 @@ class Server:
         self.kill()
         self._launch()
 
-    def script(
+    def inject_error(
         self,
         reply: str,
         *,
@@ -438,7 +438,7 @@ class Server:
         command: only match requests for this command. By default, all commands with keys match.
         key: only match requests for this key.
         times: the number of requests to answer this way. Unused replies are discarded at the end of
-            the `with` block, or by `clear_scripts()`.
+            the `with` block, or by `clear_injected_errors()`.
         """
         from ...slots.hashing import key_slot
         from .scripted import ScriptedReply, scripted_error_message
@@ -463,8 +463,8 @@ class Server:
             self, partial(self._change_scripted_replies, lambda scripts: scripts.discard(rule))
         )
 
-    def clear_scripts(self) -> None:
-        """Discard all pending scripted replies."""
+    def clear_injected_errors(self) -> None:
+        """Discard all injected errors that haven't been sent yet."""
         self._change_scripted_replies(lambda scripts: scripts.clear())
 
     def _change_scripted_replies(self, change: Callable[["ScriptedReplies"], None]) -> None:
@@ -473,7 +473,7 @@ class Server:
 
     # --- test helpers -----------------------------------------------------------------------------
 
-    def advance(self, time: float | str | timedelta) -> None:
+    def advance_clock(self, time: float | str | timedelta) -> None:
         """Move the server's clock forward by seconds, a timedelta or a duration such as "1h30m".
 
         The effect is immediate, as if that much time had passed: keys, hash fields and
@@ -538,7 +538,7 @@ def _validate_directory(directory: object) -> Path:
 
 
 def _parse_duration_seconds(time: object) -> float:
-    """Convert the argument of `advance` to seconds."""
+    """Convert the argument of `advance_clock` to seconds."""
     if isinstance(time, timedelta):
         return time.total_seconds()
     if isinstance(time, int | float):

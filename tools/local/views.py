@@ -60,13 +60,13 @@ class Snapshot:
     views: tuple[NodeView, ...]
 
     @property
-    def is_agreed(self) -> bool:
+    def nodes_agree(self) -> bool:
         """Whether all reachable nodes agree."""
         shapes = [comparable_view(view.nodes) for view in self.views if view.cluster]
         return all(shape == shapes[0] for shape in shapes)
 
     @property
-    def silent(self) -> str:
+    def unresponsive_summary(self) -> str:
         """A description of the nodes that don't respond."""
         return ", ".join(str(view) for view in self.views if not view.cluster)
 
@@ -183,7 +183,7 @@ def unhealthy_reason(nodes: Sequence[Node], snapshot: Snapshot | None = None) ->
         link = view.replication.get("master_link_status")
         if link is not None and link != "up":
             return f"{node} reports master_link_status:{link}"
-    if not snapshot.is_agreed:
+    if not snapshot.nodes_agree:
         return f"the nodes disagree about the cluster's configuration:\n{snapshot}"
     return ""
 

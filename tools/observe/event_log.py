@@ -132,7 +132,7 @@ class EventLog:
         return [
             (node.number, node.successor)
             for node in self._nodes.values()
-            if node.fault == "cut"
+            if node.fault == "isolate"
             and node.successor is not None
             and node.has_stepped_down
             and not node.has_reported_lost_writes
@@ -246,7 +246,7 @@ class EventLog:
     def _on_node_suspected(self, t: float, by: KnownNode, fields: Fields) -> list[Event]:
         node = self._node_in_field(fields)
         was_refused, by.was_refused = by.was_refused, False
-        if node is None or not by.slots or by.number in node.suspected_by or by.fault == "cut":
+        if node is None or not by.slots or by.number in node.suspected_by or by.fault == "isolate":
             # A partitioned node suspects all of its peers, which the `stepped` event already
             # covers.
             return []

@@ -13,7 +13,7 @@ Event = Mapping[str, object]
 _FAULT_TEMPLATES: Final = {
     "kill": "node {n} was killed",
     "pause": "node {n} was frozen",
-    "cut": "node {n} was cut off from the others",
+    "isolate": "node {n} was cut off from the others",
     "slow": "node {n} was slowed down",
     "wipe": "node {n} was wiped, including its disk",
 }

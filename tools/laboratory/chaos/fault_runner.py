@@ -224,7 +224,7 @@ class FaultRunner:
         pairs: set[EndpointPair] = set()
         for nodes, others in cuts:
             a, b = self._partition_side(nodes), self._partition_side(others)
-            pairs |= self._cluster.pairs(a, b, one_way=one_way)
+            pairs |= self._cluster.links_between(a, b, one_way=one_way)
             self._cluster.partition(a, b, one_way=one_way)
         release = self._active_faults.take("cut", pairs)
         return lambda: self._cluster.relay.run(lambda rules: rules.heal(cuts=release()))
@@ -234,7 +234,7 @@ class FaultRunner:
         return self._cut_links([([one], [other]) for one, other in cuts])
 
     def _slow_down_links(self, nodes: list[int], settings: dict[str, float | str | bool]) -> Undo:
-        pairs = self._cluster.pairs(
+        pairs = self._cluster.links_between(
             self._partition_side(nodes), [*self._cluster.nodes, CLIENTS_SIDE]
         )
         release = self._active_faults.take("slow", pairs)

@@ -1,4 +1,4 @@
-"""`clustrio kill`, `pause`, `cut` and other commands that control a `clustrio up` cluster.
+"""`clustrio kill`, `pause`, `isolate` and other commands that control a `clustrio up` cluster.
 
 Exit codes: 0 on success, 1 on failure, and 2 for a usage error.
 """
@@ -19,7 +19,7 @@ from .requests import DEFAULT_SLOW_MS, NODE_ACTIONS
 OTHER_ACTIONS: Final[Mapping[str, str]] = {
     "move": "move slots from one node to another",
     "add": "add a node and move a share of the slots to it",
-    "script": "make a node answer the next requests for a key with a redirect or an error",
+    "inject-error": "make a node answer the next requests for a key with a redirect or an error",
     "events": "print cluster events as JSON lines",
 }
 
@@ -45,7 +45,7 @@ def make_parser(verb: str) -> argparse.ArgumentParser:
             metavar="NODE",
             help="add the node as a replica of this primary instead",
         )
-    if verb == "script":
+    if verb == "inject-error":
         add("key")
         add("reply", help="TRYAGAIN, CLUSTERDOWN, LOADING, or a complete error message")
         add("--times", type=int, default=1, metavar="N", help="default: %(default)s")
@@ -85,15 +85,15 @@ def _execute_action(cluster: RemoteCluster, verb: str, options: argparse.Namespa
         case "slow":
             return cluster.slow(options.node, options.ms)
         case "move":
-            return cluster.move(options.source, options.target, options.count)
+            return cluster.move_slots(options.source, options.target, options.count)
         case "add":
             return cluster.add_node(options.replica_of)
-        case "script":
-            return cluster.script(
+        case "inject-error":
+            return cluster.inject_error(
                 options.reply, key=options.key, command=options.command, times=options.times
             )
         case _:
-            return cluster.act(f"/nodes/{options.node}/{verb}")
+            return cluster.send_action(f"/nodes/{options.node}/{verb}")
 
 
 def _print_events(cluster: RemoteCluster, after: int) -> int:

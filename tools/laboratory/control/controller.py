@@ -38,7 +38,7 @@ _RUN_BETWEEN_PAUSES_S: Final = 0.005
 _FAULT_LABELS: Final[Mapping[str, str]] = {
     "kill": "killed",
     "pause": "frozen",
-    "cut": "cut off",
+    "isolate": "cut off",
     "slow": "slowed down",
 }
 #: The maximum number of nodes in a shape, so that a typo can't overload the machine.
@@ -176,7 +176,7 @@ class Controller:
                 self._cluster.kill(node)
             case "pause":
                 self._cluster.pause(node)
-            case "cut":
+            case "isolate":
                 self._cluster.isolate(node)
                 _allow_replicas(node, is_allowed=False)
             case "slow":
@@ -191,11 +191,11 @@ class Controller:
                 self._cluster.restart(node)
             case "pause":
                 self._cluster.resume(node)
-            case "cut":
+            case "isolate":
                 others = [
                     self._cluster.nodes[other - 1]
                     for other, its_fault in self._faults.items()
-                    if its_fault == "cut"
+                    if its_fault == "isolate"
                 ]
                 self._cluster.heal(node)
                 _allow_replicas(node, is_allowed=True)
@@ -210,7 +210,7 @@ class Controller:
         if not self._cluster.is_self_managed:
             raise HttpError(409, "a wiped node cannot rejoin this cluster", _USE_JOIN_HINT)
         number = node.number
-        if fault in ("cut", "slow"):
+        if fault in ("isolate", "slow"):
             self._heal(node, number, fault)
         self._faults.pop(number, None)
         seq = self._publish(
@@ -381,7 +381,7 @@ class Controller:
         return node.node_id in parse_plan(node.items("CLUSTER", "PLAN")).spare_ids
 
     def _inject_reply(self, action: InjectReply) -> int:
-        self._cluster.script(
+        self._cluster.inject_error(
             action.reply, key=action.key, times=action.times, command=action.command
         )
         return self._publish(

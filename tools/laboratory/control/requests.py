@@ -19,7 +19,7 @@ from ...common.web import DATA_PATH, AccessGuard, json_body
 NODE_ACTIONS: Final[Mapping[str, str]] = {
     "kill": "kill a node to simulate a crash",
     "pause": "freeze a node so that it stops responding",
-    "cut": "partition a node from the other nodes; clients can still reach it",
+    "isolate": "partition a node from the other nodes; clients can still reach it",
     "slow": "add latency to a node's replies",
     "heal": "remove all injected faults from a node",
     "restart": "kill a node and start it again",
@@ -160,7 +160,7 @@ def _parse_action(path: str, body: Mapping[str, object]) -> Action:
         return SetShape(
             _parse_integer_field(body, "shards"), _parse_integer_field(body, "replicas", minimum=0)
         )
-    if path == "/say":
+    if path == "/inject-error":
         return _parse_inject_reply(body)
     if path == "/requests":
         _reject_unknown_fields(body, "on")
@@ -170,7 +170,7 @@ def _parse_action(path: str, body: Mapping[str, object]) -> Action:
     found = _NODE_PATH.fullmatch(path)
     if found is None or found[2] not in NODE_ACTIONS:
         known = ", ".join(NODE_ACTIONS)
-        others = "/nodes, /slots/move, /shape, /say or /requests"
+        others = "/nodes, /slots/move, /shape, /inject-error or /requests"
         hint = f"POST to /nodes/N/VERB ({known}), {others}"
         raise HttpError(404, f"unknown path {path[:100]}", hint)
     number, verb = int(found[1]), found[2]

@@ -66,7 +66,7 @@ def xxh3_64_hexdigest(data):
 #: scene with a fragment such as `#scene=move`. The default is the failover.
 _SCENES: Final = {
     "failover": [[3_000, "kill", 1, {"demo": 1}]],
-    "partition": [[3_000, "cut", 2, {"demo": 1}]],
+    "partition": [[3_000, "isolate", 2, {"demo": 1}]],
     "move": [[3_000, "move", 1, {"to": 2, "count": 2_000}]],
     "calm": [],
 }

@@ -114,7 +114,7 @@ def _writes_lost_in_partition(*, uses_wait: bool) -> int:
     """Return the number of writes acknowledged during a partition and lost when it heals."""
     playground = Playground()
     writer = _Writer(playground, 2)
-    playground.act("cut", 2, {})
+    playground.act("isolate", 2, {})
     writer.write_until(4_000)
     acknowledged = writer.accepted & writer.writes_stored_on(5) if uses_wait else writer.accepted
     playground.act("heal", 2, {})

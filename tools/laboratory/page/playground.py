@@ -253,7 +253,7 @@ class Playground:
                 world.start_if_down(process)
             case "pause":
                 world.resume(process)
-            case "cut":
+            case "isolate":
                 for other in self._others(process):
                     world.network.heal(process.index, other)
                     world.network.heal(other, process.index)
@@ -345,6 +345,6 @@ class Playground:
 _FAULT_INJECTORS: Final[Mapping[str, Callable[[Playground, Process], None]]] = {
     "kill": Playground._kill,
     "pause": Playground._pause,
-    "cut": Playground._isolate,
+    "isolate": Playground._isolate,
     "slow": Playground._slow_down,
 }

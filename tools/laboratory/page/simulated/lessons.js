@@ -70,8 +70,8 @@ const LESSONS = [
     unit: 'acknowledged writes are lost',
     format: num,
     buttons: [
-      ['Keep writing to it', 'The node takes a while to notice that it is isolated. In the meantime, the majority replaces it, and only one version of the data survives.', cluster([[500, 'cut', 2, {}], [4500, 'heal', 2, {}]])],
-      ['Only trust WAIT 1', 'Its replica is on the other side of the partition, so WAIT never confirms these writes. The client knows that they are not safe.', cluster([[500, 'cut', 2, {}], [4500, 'heal', 2, {}]])],
+      ['Keep writing to it', 'The node takes a while to notice that it is isolated. In the meantime, the majority replaces it, and only one version of the data survives.', cluster([[500, 'isolate', 2, {}], [4500, 'heal', 2, {}]])],
+      ['Only trust WAIT 1', 'Its replica is on the other side of the partition, so WAIT never confirms these writes. The client knows that they are not safe.', cluster([[500, 'isolate', 2, {}], [4500, 'heal', 2, {}]])],
     ],
   },
   {

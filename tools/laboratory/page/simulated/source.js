@@ -6,7 +6,7 @@ import { Lessons } from './lessons.js';
 // Playback needs this lookahead to slow down before an important event.
 const AHEAD_MS = 1600;
 const STEP_MS = 400;
-const VERBS = new Set(['kill', 'pause', 'cut', 'slow', 'heal', 'failover', 'move']);
+const VERBS = new Set(['kill', 'pause', 'isolate', 'slow', 'heal', 'failover', 'move']);
 
 export class Source {
   isLive = false;

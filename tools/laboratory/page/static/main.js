@@ -15,7 +15,7 @@ const CATCH_UP = 4;
 const STEP_MS = 1700;
 // The repaint interval for text while there are no new events.
 const CALM_MS = 100;
-const KEYS = { k: 'kill', p: 'pause', c: 'cut', s: 'slow', t: 'failover', m: 'move', r: 'heal', a: 'add', w: 'wipe', escape: 'cancel' };
+const KEYS = { k: 'kill', p: 'pause', c: 'isolate', s: 'slow', t: 'failover', m: 'move', r: 'heal', a: 'add', w: 'wipe', escape: 'cancel' };
 
 // The event source's current error or status message, if any.
 let problem = '';

@@ -10,7 +10,7 @@ import { FAULTS, clock, endOf, escape, num, planOf, sec, titleOf, undo } from '.
 const TOOLS = [
   ['kill', 'Kill', 'K'],
   ['pause', 'Freeze', 'P'],
-  ['cut', 'Cut off', 'C'],
+  ['isolate', 'Cut off', 'C'],
   ['slow', 'Slow down', 'S'],
 ];
 

@@ -43,7 +43,7 @@ export const FAULTS = {
     undo: 'Unfreeze #',
     back: 'You unfroze node #. It has not noticed yet that it was frozen.',
   },
-  cut: { verb: 'cut off', state: 'cut off', undo: 'Reconnect #', back: 'You reconnected node #.' },
+  isolate: { verb: 'cut off', state: 'cut off', undo: 'Reconnect #', back: 'You reconnected node #.' },
   slow: { verb: 'slowed down', state: 'slow', undo: 'Speed # up', back: 'Node # is back to full speed.' },
   // There is no undo, because the cluster repairs this fault automatically.
   wipe: { verb: 'wiped', state: 'wiped' },
@@ -81,7 +81,7 @@ const WORDS = {
     else if (replicas.length) effect = `It held ${ofKeys(slots)}. ${first(nodes(replicas))} ${replicas.length > 1 ? 'are its replicas' : 'is its replica'}.`;
     if (e.fault === 'wipe') return { text: `You wiped node ${e.n} and its disk. ${effect}` };
     const text = `${e.by === 'demo' ? 'To show you what happens, we' : 'You'} ${FAULTS[e.fault].verb} node ${e.n}. ${effect}`;
-    if (e.fault !== 'cut' || !slots) return { text };
+    if (e.fault !== 'isolate' || !slots) return { text };
     return {
       text,
       ask: `What does node ${e.n} think?`,
