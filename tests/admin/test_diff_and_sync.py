@@ -66,7 +66,7 @@ class _ConfigStubConnection(Connection):
     def __init__(self, **settings: str) -> None:
         self._settings = settings
 
-    def items(self, *_: object) -> list[Reply]:
+    def call_list(self, *_: object) -> list[Reply]:
         return [word.encode() for pair in self._settings.items() for word in pair]
 
 

@@ -346,7 +346,7 @@ def test_check_hints_for_settings_leave_unrelated_settings_unchanged(
     seed, replica, other = (shared_cluster.node(number) for number in (1, 4, 5))
 
     def setting(node: Node, name: str) -> object:
-        return node.items("CONFIG", "GET", name)[1]
+        return node.call_list("CONFIG", "GET", name)[1]
 
     for node in (replica, other):
         node.call("CONFIG", "SET", "cluster-replica-no-failover", "yes")
@@ -362,7 +362,7 @@ def test_check_hints_for_settings_leave_unrelated_settings_unchanged(
         _HINT_COMMAND_PATTERN.findall(operator.run("check", seed.address).out)[0]
     )
     operator.follow(compared.assert_exit_code(1))
-    assert b"extra" not in other.items("ACL", "USERS")
+    assert b"extra" not in other.call_list("ACL", "USERS")
     assert setting(other, "cluster-replica-no-failover") == b"yes"
     other.call("CONFIG", "SET", "cluster-replica-no-failover", "no")
 

@@ -79,7 +79,7 @@ def test_add_node_reshard_and_del_node_keep_all_keys(cluster: LocalCluster, new_
     )
     assert sum(move["count"] for move in plan["moves"] if move["target"] == new) == 4096
     run_admin("reshard", address, "--to", new, "--slots", 300, "--yes").assert_exit_code()
-    assert new_node.integer("DBSIZE") > 0
+    assert new_node.call_int("DBSIZE") > 0
     unconfirmed = run_admin("del-node", address, new).assert_exit_code(1)
     assert "owns 300 slots: move them to the other primaries?" in unconfirmed.err
     left = (
@@ -102,7 +102,7 @@ def test_replica_can_be_added_moved_to_another_primary_and_deleted(
     args = ("--cluster-slave", "--cluster-master-id", cluster.nodes[1].node_id)
     joined = run_admin("add-node", new, address, *args, "--json").assert_exit_code().document
     assert joined["primary"] == cluster.nodes[1].address
-    assert new_node.integer("DBSIZE") == cluster.nodes[1].call("DBSIZE")
+    assert new_node.call_int("DBSIZE") == cluster.nodes[1].call("DBSIZE")
     moved = (
         run_admin("replicate", new, cluster.nodes[2].address, "--json").assert_exit_code().document
     )

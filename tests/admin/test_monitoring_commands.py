@@ -111,7 +111,7 @@ def test_bigkeys_and_hotkeys_find_keys_across_all_shards(cluster: LocalCluster) 
         by_memory = run_admin("bigkeys", address, "--memory", "--json").assert_exit_code().document
         assert by_memory["types"]["string"]["biggest"][0]["key"] == "big"
         assert "61 keys seen" in run_admin("bigkeys", address).assert_exit_code().out
-        if not cluster.nodes[0].text("INFO", "hotkeys"):
+        if not cluster.nodes[0].call_str("INFO", "hotkeys"):
             refused = run_admin("hotkeys", address).assert_exit_code(1)
             assert "maxmemory-policy" in refused.err
             assert "CAUTION" not in refused.err

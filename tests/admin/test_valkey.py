@@ -77,7 +77,7 @@ def test_add_node_del_node_and_failover_work_on_valkey_cluster(cluster: LocalClu
         new = newcomer.address
         run_admin("add-node", new, address).assert_exit_code()
         run_admin("reshard", address, "--to", new, "--slots", 300, "--yes").assert_exit_code()
-        assert newcomer.integer("DBSIZE") > 0
+        assert newcomer.call_int("DBSIZE") > 0
         run_admin("del-node", address, newcomer.node_id, "--yes").assert_exit_code()
     run_admin("failover", address, "--all-primaries", "--yes").assert_exit_code()
     roles = [node.info("replication")["role"] for node in cluster.nodes]

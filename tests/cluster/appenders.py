@@ -96,7 +96,7 @@ class ListAppendClients(WorkerThreads):
                 for node in self._nodes:
                     with suppress(Exception):
                         if node.is_running and node.serves(key_slot(key.encode())):
-                            items = node.items("LRANGE", key, 0, -1)
+                            items = node.call_list("LRANGE", key, 0, -1)
                             found[:] = [int(item) for item in items if isinstance(item, bytes)]
                             return True
                 return False

@@ -15,12 +15,12 @@ MigrationJob = dict[str, str | int]
 
 def migration_jobs(node: Node) -> list[MigrationJob]:
     """Return the reply to CLUSTER GETSLOTMIGRATIONS, with the latest job first."""
-    return _parse_jobs(node.items("CLUSTER", "GETSLOTMIGRATIONS"))
+    return _parse_jobs(node.call_list("CLUSTER", "GETSLOTMIGRATIONS"))
 
 
 def migration_tasks(node: Node, *filters: str) -> list[MigrationJob]:
     """Return the reply to CLUSTER MIGRATION STATUS."""
-    return _parse_jobs(node.items("CLUSTER", "MIGRATION", "STATUS", *filters))
+    return _parse_jobs(node.call_list("CLUSTER", "MIGRATION", "STATUS", *filters))
 
 
 def wait_for_task(nodes: Sequence[Node], task_id: str, state: str) -> None:
@@ -35,7 +35,7 @@ def wait_for_task(nodes: Sequence[Node], task_id: str, state: str) -> None:
 
 def import_like_redis_cli(source: Node, target: Node, *range_bounds: int) -> str:
     """Move slot ranges with the commands of redis-cli 8.10, and return the ID of the task."""
-    task_id = target.text("CLUSTER", "MIGRATION", "IMPORT", *range_bounds)
+    task_id = target.call_str("CLUSTER", "MIGRATION", "IMPORT", *range_bounds)
     wait_for_task([target, source], task_id, "completed")
     return task_id
 

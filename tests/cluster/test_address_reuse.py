@@ -30,8 +30,8 @@ def unrelated_server_at(node: Node) -> Iterator[None]:
 
 
 def wait_for_sync_refusal(replica: Node, text: str) -> None:
-    wait_for(lambda: text in replica.log() or not replica.integer("DBSIZE"))
-    assert replica.integer("DBSIZE") == 1
+    wait_for(lambda: text in replica.log() or not replica.call_int("DBSIZE"))
+    assert replica.call_int("DBSIZE") == 1
 
 
 @pytest.mark.parametrize("redis", [0, pytest.param(1, marks=pytest.mark.redis_server)])
@@ -43,7 +43,7 @@ def test_replica_does_not_sync_from_other_server_at_primary_address(redis: int) 
         replica.call("CONFIG", "SET", "masteruser", "copier", "masterauth", "secret")
         form_cluster([primary], [(replica, primary)])
         primary.call("SET", "k", "v")
-        wait_for(lambda: replica.integer("DBSIZE") == 1)
+        wait_for(lambda: replica.call_int("DBSIZE") == 1)
         primary.kill()
 
         replica.call("CONFIG", "SET", "repl-timeout", 1)

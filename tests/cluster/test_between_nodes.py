@@ -54,14 +54,14 @@ def test_slot_migration_preserves_values_and_ttls_of_all_types(nodes: list[Node]
     ]
     for request in requests:
         source.call(*request)
-    keys = source.items("CLUSTER", "GETKEYSINSLOT", slot, 100)
+    keys = source.call_list("CLUSTER", "GETKEYSINSLOT", slot, 100)
     names = [key for key in keys if isinstance(key, bytes)]
-    before = source.items("DEBUG", "DIGEST-VALUE", *names)
+    before = source.call_list("DEBUG", "DIGEST-VALUE", *names)
     migrate_slot_range(source, target, slot, slot)
-    assert target.items("DEBUG", "DIGEST-VALUE", *names) == before
-    assert target.integer("PEXPIRETIME", f"{tag}volatile") == FAR_FUTURE_MS
-    assert target.items("HPEXPIRETIME", f"{tag}hash", "FIELDS", 1, "f1") == [FAR_FUTURE_MS]
-    assert source.integer("DBSIZE") == 0
+    assert target.call_list("DEBUG", "DIGEST-VALUE", *names) == before
+    assert target.call_int("PEXPIRETIME", f"{tag}volatile") == FAR_FUTURE_MS
+    assert target.call_list("HPEXPIRETIME", f"{tag}hash", "FIELDS", 1, "f1") == [FAR_FUTURE_MS]
+    assert source.call_int("DBSIZE") == 0
     migrate_slot_range(target, source, slot, slot)
 
 
@@ -113,7 +113,7 @@ def test_slot_migration_authenticates_with_masterauth(nodes: list[Node]) -> None
     for node in nodes:
         node.call("CONFIG", "SET", "requirepass", "secret", "masterauth", "secret")
     nodes[0].call("SET", "{06S}x", 1)
-    assert nodes[0].integer("CLUSTER", "KEYSLOT", "{06S}x") == 0
+    assert nodes[0].call_int("CLUSTER", "KEYSLOT", "{06S}x") == 0
     migrate_slot_range(nodes[0], nodes[1], 0, 99)
     nodes[1].call("CONFIG", "SET", "masterauth", "wrong")
     start_slot_migration(nodes[1], nodes[0], 0, 99)
@@ -148,7 +148,7 @@ def test_migrate_deletes_key_only_after_target_accepts_it(
     assert source.call("GET", KEY) == b"value"
     target.call("CLUSTER", "SETSLOT", 0, "IMPORTING", source.node_id)
     assert migrate(target.port) == b"OK"
-    assert [node.integer("DBSIZE") for node in nodes] == [0, 1]
+    assert [node.call_int("DBSIZE") for node in nodes] == [0, 1]
 
 
 def test_ts_queryindex_queries_all_shards_and_fails_if_one_is_down(nodes: list[Node]) -> None:

@@ -80,7 +80,7 @@ def test_redis_cli_creates_and_checks_three_shards_with_replicas() -> None:
         for node in nodes:
             own = lines[node.node_id]
             if not own.is_replica:
-                (row,) = node.items("CLUSTER", "REPLICAS", own.node_id)
+                (row,) = node.call_list("CLUSTER", "REPLICAS", own.node_id)
                 assert isinstance(row, bytes)
                 assert parse_nodes(row.decode()).popitem()[1].primary_id == own.node_id
 

@@ -33,7 +33,7 @@ def health_mismatch(observer: Node, node_id: str, *expected: str) -> str:
 def link_create_times(node: Node, node_id: str) -> dict[str, object]:
     """Return the creation times of the links with another node, by direction."""
     found: dict[str, object] = {}
-    for row in node.items("CLUSTER", "LINKS"):
+    for row in node.call_list("CLUSTER", "LINKS"):
         assert isinstance(row, list)
         fields = dict(zip(row[::2], row[1::2], strict=True))
         if fields[b"node"] == node_id.encode():

@@ -34,7 +34,7 @@ def test_slot_claimed_by_two_durable_shards_is_served_by_neither() -> None:
         lost.kill()
         with pytest.raises(CallError, match="CLUSTER FORGET"):
             new_owner.call("CLUSTER", "DELSLOTS", SLOTS[0])
-        wait_for(lambda: "fail" in new_owner.text("CLUSTER", "NODES"))
+        wait_for(lambda: "fail" in new_owner.call_str("CLUSTER", "NODES"))
         fixed = run_admin("fix", new_owner.address, "--fix-with-unreachable-masters", "--yes")
         assert fixed.code != 0
         assert "CLUSTER FORGET" in fixed.err

@@ -68,7 +68,7 @@ def test_cluster_secret_authenticates_links_with_default_user_disabled() -> None
         client.call("AUTH", "app", "app-password")
         assert client.call("SET", SECOND_SHARD_KEY, "value").text == b"OK"
         assert first.call("FT.CREATE", "index", "SCHEMA", "name", "TEXT") == b"OK"
-        assert second.items("FT._LIST") == [b"index"]
+        assert second.call_list("FT._LIST") == [b"index"]
         first.call("SET", FIRST_SHARD_KEY, "value")
         assert http_status(http_port, FIRST_SHARD_KEY) == 200
         migrate_slot_range(first, second, 0, 0)
@@ -76,7 +76,7 @@ def test_cluster_secret_authenticates_links_with_default_user_disabled() -> None
         # A client that has logged in keeps working after its password has been replaced.
         for node in cluster:
             node.call("ACL", "SETUSER", "app", "resetpass", ">another")
-        assert second.integer("CLIENT", "KILL", "USER", "app")
+        assert second.call_int("CLIENT", "KILL", "USER", "app")
         assert client.call("GET", FIRST_SHARD_KEY).text == b"value"
         second.call("ACL", "SETUSER", "app", "-get")
         assert client.call("GET", FIRST_SHARD_KEY).text.startswith(b"NOPERM")
@@ -167,7 +167,7 @@ def test_impostor_at_primary_address_receives_no_data_or_passwords() -> None:
         (replica,) = cluster.replicas_of(primary)
         first.call("SET", FIRST_SHARD_KEY, "value")
         primary.call("SET", SECOND_SHARD_KEY, "value")
-        wait_for(lambda: b"keys=1" in replica.text("INFO", "keyspace").encode())
+        wait_for(lambda: b"keys=1" in replica.call_str("INFO", "keyspace").encode())
         primary_id = primary.node_id
         primary.kill()
         with impostor_at(primary.port) as received, client_of(first) as client:
@@ -191,7 +191,7 @@ def test_impostor_at_primary_address_receives_no_data_or_passwords() -> None:
             client.send("SET", SECOND_SHARD_KEY, "forwarded")
             wait_for(lambda: sum(b"user:app" in data for data in received[seen:]) >= 2)
             assert contains_only_handshakes(received)
-        assert b"keys=1" in replica.text("INFO", "keyspace").encode()
+        assert b"keys=1" in replica.call_str("INFO", "keyspace").encode()
         assert first.call("GET", FIRST_SHARD_KEY) == b"value"
 
 
@@ -211,6 +211,6 @@ def test_impostor_at_old_address_cannot_relay_handshake_to_primary() -> None:
             with impostor_at(former.port, relays_to=primary.port) as received:
                 wait_for(lambda: "but arrived at" in replica.log())
                 assert contains_only_handshakes(received)
-            assert "(node)" not in primary.text("CLIENT", "LIST")
+            assert "(node)" not in primary.call_str("CLIENT", "LIST")
     finally:
         former.release()

@@ -24,7 +24,7 @@ def limit_exceeded_count(node: Node) -> int:
 def max_send_buffer_bytes(node: Node) -> int:
     """Return the size of the largest send buffer among the node's links."""
     found = [0]
-    for row in node.items("CLUSTER", "LINKS"):
+    for row in node.call_list("CLUSTER", "LINKS"):
         assert isinstance(row, list)
         fields = dict(zip(row[::2], row[1::2], strict=True))
         used = fields[b"send-buffer-used"]

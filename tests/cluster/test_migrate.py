@@ -32,7 +32,7 @@ def redis_cli_cluster(subcommand: str, node: Node, *options: str) -> str:
 
 def assert_settled(nodes: Sequence[Node], key_count: int) -> None:
     wait_until_ready(nodes)
-    sizes = [node.integer("DBSIZE") for node in nodes]
+    sizes = [node.call_int("DBSIZE") for node in nodes]
     assert sum(sizes) == key_count
     assert sizes == [sum(key_counts_by_slot(node)) for node in nodes]
     checked = redis_cli_cluster("check", nodes[0])
@@ -80,29 +80,29 @@ def test_load_client_follows_ask_to_node_without_slots() -> None:
         meet(nodes[0], [fresh])
         wait_until_ready(three)
         client = connect(nodes[0].port)
-        slot = nodes[0].integer("CLUSTER", "KEYSLOT", "key")
+        slot = nodes[0].call_int("CLUSTER", "KEYSLOT", "key")
         source = next(node for node in nodes if node.serves(slot))
         fresh.call("CLUSTER", "SETSLOT", slot, "IMPORTING", source.node_id)
         source.call("CLUSTER", "SETSLOT", slot, "MIGRATING", fresh.node_id)
         assert client.set("key", "value")
         client.close()
-        assert [node.integer("DBSIZE") for node in three] == [0, 0, 1]
+        assert [node.call_int("DBSIZE") for node in three] == [0, 0, 1]
 
 
 def test_redis_cli_fix_completes_interrupted_slot_migration() -> None:
     with running(clustrio=3) as nodes:
         for name in range(40):
             key = f"{{x}}{name}"
-            slot = nodes[0].integer("CLUSTER", "KEYSLOT", key)
+            slot = nodes[0].call_int("CLUSTER", "KEYSLOT", key)
             next(node for node in nodes if node.serves(slot)).call("SET", key, name)
         source, target = start_slot_migration(nodes, slot)
-        keys = source.items("CLUSTER", "GETKEYSINSLOT", slot, 15)
+        keys = source.call_list("CLUSTER", "GETKEYSINSLOT", slot, 15)
         key_names = [key for key in keys if isinstance(key, bytes)]
         source.call("MIGRATE", "127.0.0.1", target.port, "", 0, 5000, "KEYS", *key_names)
-        counts = [each.integer("CLUSTER", "COUNTKEYSINSLOT", slot) for each in (source, target)]
+        counts = [each.call_int("CLUSTER", "COUNTKEYSINSLOT", slot) for each in (source, target)]
         assert counts == [25, 15]
         redis_cli_cluster("fix", nodes[0], "--cluster-yes")
-        counts = [each.integer("CLUSTER", "COUNTKEYSINSLOT", slot) for each in (source, target)]
+        counts = [each.call_int("CLUSTER", "COUNTKEYSINSLOT", slot) for each in (source, target)]
         assert sorted(counts) == [0, 40]
         assert_settled(nodes, 40)
 
@@ -126,7 +126,7 @@ def test_redis_cli_cluster_backup_call_set_timeout_and_del_node_work(tmp_path: P
         assert loaded == 100
         assert redis_cli_cluster("call", nodes[1], "PING").count("PONG") == 3
         redis_cli_cluster("set-timeout", nodes[2], "7000")
-        assert [node.items("CONFIG", "GET", "cluster-node-timeout")[1] for node in nodes] == [
+        assert [node.call_list("CONFIG", "GET", "cluster-node-timeout")[1] for node in nodes] == [
             b"7000"
         ] * 3
         redis_cli_cluster("add-node", fresh, f"127.0.0.1:{nodes[0].port}")
@@ -151,7 +151,7 @@ def test_redis_cli_cluster_import_moves_keys_from_standalone_server(start: type)
 
 def test_key_is_never_on_both_nodes_during_migrate() -> None:
     with running(clustrio=2) as nodes:
-        slot = nodes[0].integer("CLUSTER", "KEYSLOT", "{x}")
+        slot = nodes[0].call_int("CLUSTER", "KEYSLOT", "{x}")
         next(each for each in nodes if each.serves(slot)).call("SET", "{x}large", b"v" * 5_000_000)
         source, target = start_slot_migration(nodes, slot)
         with client_of(source) as mover, client_of(source) as here, client_of(target) as there:

@@ -31,7 +31,7 @@ def migrate_first_half(nodes: list[Node]) -> tuple[int, list[str]]:
     migrated keys.
     """
     source, target = nodes[:2]
-    slot = source.integer("CLUSTER", "KEYSLOT", KEYS[0])
+    slot = source.call_int("CLUSTER", "KEYSLOT", KEYS[0])
     assert source.serves(slot)
     for key in KEYS:
         source.call("SET", key, key)

@@ -40,11 +40,11 @@ def test_primary_behind_one_way_firewall_pauses_writes() -> None:
         primary = cluster.primary_of("key")
         cluster.reject(primary, one_way=True)
         cluster.wait_for_failover(primary)
-        cluster.wait_for(lambda: "paused_reason:out_of_contact" in primary.text("INFO"))
+        cluster.wait_for(lambda: "paused_reason:out_of_contact" in primary.call_str("INFO"))
         assert "refuses connections" not in primary.log()
         cluster.heal()
         cluster.wait_for(lambda: not primary.myself().slots)
-        assert "paused_reason:none" in primary.text("INFO")
+        assert "paused_reason:none" in primary.call_str("INFO")
 
 
 @pytest.mark.parametrize(

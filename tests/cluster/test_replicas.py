@@ -127,7 +127,7 @@ class IncrementingClient(WorkerThreads):
     def check(self, node: Node, *, may_lose: bool) -> None:
         """Assert that the node's counters match the acknowledged increments."""
         for key, acknowledged in self.promised.items():
-            value = int(node.text("GET", key))
+            value = int(node.call_str("GET", key))
             assert value <= acknowledged + self.unknown[key], (key, value, acknowledged)
             assert may_lose or value >= acknowledged, (key, value, acknowledged)
 
@@ -168,7 +168,7 @@ def test_manual_failover_under_load_neither_loses_nor_duplicates_writes(
         assert counter.longest_outage_s < 4
         # Only the initial sync was a full sync.
         full_sync_counts = [
-            node.text("INFO", "stats").count("sync_full:1\r\n") for node in (old, new)
+            node.call_str("INFO", "stats").count("sync_full:1\r\n") for node in (old, new)
         ]
         assert sum(full_sync_counts) == 1
 
@@ -191,7 +191,7 @@ def test_killed_primary_is_replaced_under_load(kinds: tuple[str, str]) -> None:
             # Writes that the replica has acknowledged must survive.
             wait_for(lambda: sum(counter.promised.values()) > 500)
             safe = dict(counter.promised)
-            wait_for(lambda: old.integer("WAIT", 1, 2000))
+            wait_for(lambda: old.call_int("WAIT", 1, 2000))
             offset = int(old.info("replication")["master_repl_offset"])
             wait_for(lambda: int(new.info("replication")["slave_repl_offset"]) >= offset)
             old.kill()
@@ -199,14 +199,14 @@ def test_killed_primary_is_replaced_under_load(kinds: tuple[str, str]) -> None:
             before = sum(counter.promised.values())
             wait_for(lambda: sum(counter.promised.values()) > before + 100)
         for key, value in safe.items():
-            assert int(new.text("GET", key)) >= value
+            assert int(new.call_str("GET", key)) >= value
         counter.check(new, may_lose=True)
         old.restart()
         wait_until_replica_in_sync(old, new, nodes)
         wait_until_ready(nodes)
         old.call("READONLY")
         for key in counter.keys:
-            assert old.text("GET", key) == new.text("GET", key)
+            assert old.call_str("GET", key) == new.call_str("GET", key)
 
 
 @pytest.mark.parametrize("kinds", [("clustrio", "redis"), ("redis", "clustrio")])
@@ -228,7 +228,7 @@ def test_paused_primary_is_replaced_and_rejoins_as_replica(kinds: tuple[str, str
         # A node that was suspended rejects requests for a while.
         wait_until_ready(nodes)
         old.call("READONLY")
-        assert old.text("GET", key) == "after"
+        assert old.call_str("GET", key) == "after"
         assert old.call("DEBUG", "DIGEST") == new.call("DEBUG", "DIGEST")
 
 
@@ -244,7 +244,7 @@ def test_primary_that_restarts_with_lost_writes_is_replaced_by_replica(
             primary.call("SAVE")
         for key in keys[1:]:
             primary.call("SET", key, "x")
-        assert primary.integer("WAIT", 1, 5000) == 1
+        assert primary.call_int("WAIT", 1, 5000) == 1
         primary.kill()
         # The restart happens long before a replica is elected, unless the machine is very busy.
         primary.restart()
@@ -260,7 +260,7 @@ def test_primary_that_restarts_with_lost_writes_is_replaced_by_replica(
         wait_until("taken over", lambda: role_mismatch(replica, "master"), nodes)
         wait_until_replica_in_sync(primary, replica, nodes)
         for node in (primary, replica):
-            assert node.integer("DBSIZE") == len(keys)
+            assert node.call_int("DBSIZE") == len(keys)
 
 
 def test_primary_restarted_empty_does_not_wipe_its_replica() -> None:
@@ -270,18 +270,18 @@ def test_primary_restarted_empty_does_not_wipe_its_replica() -> None:
             for number in range(300):
                 if primary.serves(key_slot(b"%d" % number)):
                     primary.call("SET", number, "x")
-            assert primary.integer("WAIT", 1, 5000) == 1
-            count = primary.integer("DBSIZE")
+            assert primary.call_int("WAIT", 1, 5000) == 1
+            count = primary.call_int("DBSIZE")
             primary.kill()
             primary.restart()
 
             def not_refused(p: Node = primary, r: Node = replica) -> str:
-                has_asked = "sync_full:0" not in p.text("INFO", "stats")
+                has_asked = "sync_full:0" not in p.call_str("INFO", "stats")
                 is_refused = "restarted without its data" in r.log()
                 return "" if has_asked and is_refused else "not yet"
 
             wait_until("refused", not_refused, nodes)
-            assert replica.integer("DBSIZE") == count > 0
+            assert replica.call_int("DBSIZE") == count > 0
 
 
 def test_former_primary_accepts_full_sync_from_empty_successor() -> None:
@@ -299,7 +299,7 @@ def test_former_primary_accepts_full_sync_from_empty_successor() -> None:
         new.call("DEBUG", "CHANGE-REPL-ID")
         old.restart()
         wait_until_replica_in_sync(old, new, nodes)
-        assert old.integer("DBSIZE") == 0
+        assert old.call_int("DBSIZE") == 0
 
 
 def test_cluster_primary_and_replica_restore_data_from_aof_and_rdb() -> None:
@@ -320,9 +320,9 @@ def test_cluster_primary_and_replica_restore_data_from_aof_and_rdb() -> None:
             node.kill()
             node.restart()
         wait_until_ready(nodes)
-        assert primary.integer("DBSIZE") == len(keys)
+        assert primary.call_int("DBSIZE") == len(keys)
         wait_until_replica_in_sync(replica, primary, nodes)
-        assert replica.integer("DBSIZE") == len(keys)
+        assert replica.call_int("DBSIZE") == len(keys)
 
 
 def test_node_claims_unassigned_slots_of_loaded_keys_at_startup() -> None:
@@ -365,5 +365,5 @@ def test_shutdown_failover_promotes_replica_before_exit() -> None:
             wait_until("gone", lambda: "it runs" if old.is_running else "", survivors)
         # The shard always had a primary, so the cluster never went down.
         assert new.role == "primary"
-        assert "cluster_state:ok" in new.text("CLUSTER", "INFO")
+        assert "cluster_state:ok" in new.call_str("CLUSTER", "INFO")
         assert new.call("GET", key) == b"value"

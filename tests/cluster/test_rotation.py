@@ -107,7 +107,7 @@ class Node:
         wait_for(lambda: self.history() != before)
 
     def peer_count(self) -> int:
-        lines = self.admin.text("CLUSTER", "NODES").splitlines()
+        lines = self.admin.call_str("CLUSTER", "NODES").splitlines()
         return sum(" connected" in line and "handshake" not in line for line in lines)
 
     def history(self) -> list[str]:
@@ -148,10 +148,10 @@ class Cluster:
                 node.admin.call("CLUSTER", "MEET", *other.address)
         wait_for(lambda: all(node.peer_count() == 4 for node in self.nodes))
         for primary, replica in zip((first, second), replicas, strict=True):
-            replica.admin.call("CLUSTER", "REPLICATE", primary.admin.text("CLUSTER", "MYID"))
+            replica.admin.call("CLUSTER", "REPLICATE", primary.admin.call_str("CLUSTER", "MYID"))
         wait_for(self._is_in_sync)
         wait_for(
-            lambda: all("state:ok" in node.admin.text("CLUSTER", "INFO") for node in self.nodes)
+            lambda: all("state:ok" in node.admin.call_str("CLUSTER", "INFO") for node in self.nodes)
         )
 
     def _is_in_sync(self) -> bool:

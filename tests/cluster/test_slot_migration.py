@@ -34,7 +34,7 @@ def assert_settled(nodes: Sequence[Node], key_count: int) -> None:
     wait_until_ready(nodes)
     primaries = [node for node in nodes if node.role == "primary"]
     counts = [key_counts_by_slot(node) for node in primaries]
-    assert [sum(each) for each in counts] == [node.integer("DBSIZE") for node in primaries]
+    assert [sum(each) for each in counts] == [node.call_int("DBSIZE") for node in primaries]
     assert sum(map(sum, counts)) == key_count
     assert not describe_duplicated_slots(counts)
 
@@ -106,7 +106,7 @@ def test_atomic_migration_completes_without_loss_under_heavy_writes(nodes: list[
     source, target = nodes[0], nodes[2]
     slot, tag = 5, f"{{{hash_tag_for_slot(5).decode()}}}"
     with BenchmarkWriteLoad(source, tag):
-        wait_for(lambda: source.integer("DBSIZE") > 5000)
+        wait_for(lambda: source.call_int("DBSIZE") > 5000)
         # A counter reveals any write that is lost or applied twice.
         with client_of(source) as counter:
             done = 0
@@ -119,7 +119,7 @@ def test_atomic_migration_completes_without_loss_under_heavy_writes(nodes: list[
     assert reply.text.startswith(b"MOVED")
     assert wait_for_migration_end(source)["state"] == "success"
     assert target.call("GET", f"{tag}counter") == str(done).encode()
-    assert source.integer("DBSIZE") == 0
+    assert source.call_int("DBSIZE") == 0
     target.call("FLUSHALL")
     migrate_slot_range(target, source, slot, slot)
 
@@ -127,7 +127,7 @@ def test_atomic_migration_completes_without_loss_under_heavy_writes(nodes: list[
 def test_canceled_atomic_migration_leaves_no_keys_on_target(nodes: list[Node]) -> None:
     source, target = nodes[0], nodes[2]
     fill_with_keys(source, 30_000)
-    here, there = source.integer("DBSIZE"), target.integer("DBSIZE")
+    here, there = source.call_int("DBSIZE"), target.call_int("DBSIZE")
     for _ in range(20):
         start_slot_migration(source, target, 0, 1999)
         wait_for(lambda: migration_jobs(target))
@@ -140,7 +140,7 @@ def test_canceled_atomic_migration_leaves_no_keys_on_target(nodes: list[Node]) -
         migrate_slot_range(target, source, 0, 1999)
     assert job["state"] == "cancelled"
     wait_until("the target knows", lambda: describe_unfinished_jobs(migration_jobs(target)))
-    assert (source.integer("DBSIZE"), target.integer("DBSIZE")) == (here, there)
+    assert (source.call_int("DBSIZE"), target.call_int("DBSIZE")) == (here, there)
     assert sum(key_counts_by_slot(target)) == there
     check_filled_keys(nodes[1], 30_000)
     assert_settled(nodes, 30_000)
@@ -156,9 +156,9 @@ def test_flushall_during_atomic_migration_leaves_cluster_consistent(
     nodes[flushed].call("FLUSHALL")
     job = wait_for_migration_end(source)
     wait_for_agreement(nodes)
-    total = sum(node.integer("DBSIZE") for node in nodes)
+    total = sum(node.call_int("DBSIZE") for node in nodes)
     if flushed == 0 and job["state"] == "failed":
-        assert source.integer("DBSIZE") == 0
+        assert source.call_int("DBSIZE") == 0
     assert_settled(nodes, total)
 
 
@@ -185,11 +185,11 @@ def test_atomic_migration_is_replicated_on_source_and_target() -> None:
         migrate_slot_range(source, target, 0, 4999)
 
         def differing() -> str:
-            sizes = [node.integer("DBSIZE") for node in nodes]
+            sizes = [node.call_int("DBSIZE") for node in nodes]
             return "" if sizes[0] == sizes[2] and sizes[1] == sizes[3] else str(sizes)
 
         wait_until("the replicas have what their primaries have", differing, nodes)
-        digests = [node.text("DEBUG", "DIGEST") for node in nodes]
+        digests = [node.call_str("DEBUG", "DIGEST") for node in nodes]
         assert digests[:2] == digests[2:]
         check_filled_keys(source, 5000)
 
@@ -198,8 +198,8 @@ def test_atomic_migration_handover_waits_for_replica_of_target() -> None:
     with running(clustrio=4, replicas=1) as nodes:
         source, target, _, replica = nodes
         fill_with_keys(source, 1000)
-        key_count = source.integer("DBSIZE") + target.integer("DBSIZE")
-        wait_for(lambda: replica.integer("DBSIZE") == target.integer("DBSIZE"))
+        key_count = source.call_int("DBSIZE") + target.call_int("DBSIZE")
+        wait_for(lambda: replica.call_int("DBSIZE") == target.call_int("DBSIZE"))
         replica.pause()
         start_slot_migration(source, target, 0, 8191)
         wait_for(lambda: target.serves(0) or target.info("clients")["blocked_clients"] == "1")
@@ -207,4 +207,4 @@ def test_atomic_migration_handover_waits_for_replica_of_target() -> None:
         replica.resume()
         assert wait_for_migration_end(source)["state"] == "success"
         target.kill()
-        assert replica.integer("DBSIZE") == key_count
+        assert replica.call_int("DBSIZE") == key_count

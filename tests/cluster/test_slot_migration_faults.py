@@ -209,13 +209,13 @@ def test_connection_loss_during_slot_handover_leaves_one_owner(forwards: bool) -
         move_until_cut(source, target, cutter, forwards)
         both = (source, target)
         wait_for_agreement(both)
-        sizes = [node.integer("DBSIZE") for node in both]
+        sizes = [node.call_int("DBSIZE") for node in both]
         assert sizes == ([0, 101] if forwards else [101, 0])
         # Requests for the slots are no longer paused.
         assert source.serves(0) != forwards
         owner = target if forwards else source
         for slot in (0, 100):
-            (name,) = owner.items("CLUSTER", "GETKEYSINSLOT", slot, 10)
+            (name,) = owner.call_list("CLUSTER", "GETKEYSINSLOT", slot, 10)
             assert isinstance(name, bytes)
             assert owner.call("GET", name) == str(slot).encode()
         if not forwards:
@@ -235,7 +235,7 @@ def test_target_crash_during_slot_handover_leaves_one_owner(forwards: bool) -> N
         wait_until_ready(both)
 
         def left_behind() -> str:
-            sizes = [node.integer("DBSIZE") for node in both]
+            sizes = [node.call_int("DBSIZE") for node in both]
             return "" if sizes == ([0, 101] if forwards else [101, 0]) else str(sizes)
 
         wait_until("no key is left behind", left_behind, both)

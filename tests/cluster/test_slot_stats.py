@@ -10,7 +10,7 @@ pytestmark = pytest.mark.slow
 
 
 def slot_stats(node: Node, slot: int) -> dict[object, object]:
-    (row,) = node.items("CLUSTER", "SLOT-STATS", "SLOTSRANGE", slot, slot)
+    (row,) = node.call_list("CLUSTER", "SLOT-STATS", "SLOTSRANGE", slot, slot)
     assert isinstance(row, list)
     assert isinstance(row[1], list)
     return dict(zip(row[1][::2], row[1][1::2], strict=True))

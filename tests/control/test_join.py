@@ -65,13 +65,13 @@ def test_wiped_node_rejoins_self_managed_cluster_with_new_id(
         assert any(phrase in text and f"node {node.number}" in text for text in messages), messages
     local.wait_for_shape(120)
     assert node.myself().node_id == node.node_id != old_id
-    assert node.integer("DBSIZE") > 0
+    assert node.call_int("DBSIZE") > 0
 
 
 def test_set_aside_keys_are_reported_by_check_and_can_be_restored(local: LocalCluster) -> None:
     primary = local.primary_of("key:0")
     node = local.replicas_of(primary)[0]
-    wait_for(lambda: node.integer("DBSIZE") == primary.integer("DBSIZE"))
+    wait_for(lambda: node.call_int("DBSIZE") == primary.call_int("DBSIZE"))
     node.call("SAVE")
     node.kill()
     snapshot = node.directory / "dump.rdb"
@@ -81,7 +81,7 @@ def test_set_aside_keys_are_reported_by_check_and_can_be_restored(local: LocalCl
     (path,) = node.directory.glob("set-aside/*.rdb")
     wait_for(lambda: f"set-aside/{path.name}" in run_admin("check", primary.address).out)
     assert "FILE --skip-existing" in run_admin("check", primary.address).out
-    assert path.name.endswith(f"Z-{primary.integer('DBSIZE')}-keys.rdb")
+    assert path.name.endswith(f"Z-{primary.call_int('DBSIZE')}-keys.rdb")
     updated = next(key for key in KEYS if key != "key:0" and local.primary_of(key) is primary)
     local.client().set(updated, "newer")
     local.client().delete("key:0")

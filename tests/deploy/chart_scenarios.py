@@ -125,7 +125,7 @@ def _assert_no_disruption(trial: ClusterUnderTest) -> Iterator[None]:
 def _cluster_infos(trial: ClusterUnderTest) -> Iterator[dict[str, str]]:
     for address in trial.addresses():
         with trial.connect(address) as connection:
-            yield parse_info_fields(connection.text("CLUSTER", "INFO"))
+            yield parse_info_fields(connection.call_str("CLUSTER", "INFO"))
 
 
 def _rotate(

@@ -188,7 +188,7 @@ def no_room(trial: ClusterUnderTest) -> None:
     before = {}
     for address in trial.addresses():
         with trial.connect(address) as node:
-            before[address] = node.items("CONFIG", "GET", "maxmemory", "maxmemory-policy")
+            before[address] = node.call_list("CONFIG", "GET", "maxmemory", "maxmemory-policy")
             limit = int(node.info("memory")["used_memory"]) * 5 // 4
             node.call("CONFIG", "SET", "maxmemory-policy", "noeviction", "maxmemory", limit)
     failure = trial.deployment.reshape(1, trial.deployment.setup.replicas + 1)
@@ -287,7 +287,7 @@ def strangers(trial: ClusterUnderTest) -> None:
             def is_serving() -> bool:
                 # The network takes a while to learn that the address has another owner.
                 with suppress(AdminError), trial.connect(address, 1) as foreign_node:
-                    return "cluster_state:ok" in foreign_node.text("CLUSTER", "INFO")
+                    return "cluster_state:ok" in foreign_node.call_str("CLUSTER", "INFO")
                 return False
 
             wait_for(is_serving, POLL_INTERVAL_S)

@@ -101,7 +101,7 @@ class ClusterUnderTest:
 
     def lines(self, address: Address) -> dict[str, ClusterNodesLine]:
         with self.connect(address) as connection:
-            return parse_nodes(connection.text("CLUSTER", "NODES"))
+            return parse_nodes(connection.call_str("CLUSTER", "NODES"))
 
     def info_of_all_nodes(self, section: str) -> Iterator[dict[str, str]]:
         for address in self.addresses():

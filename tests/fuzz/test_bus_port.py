@@ -147,7 +147,7 @@ def send_batch(node: Node, packets: Sequence[bytes]) -> None:
 
 def nodes_without_inbound_link(victim: Node, others: Sequence[Node]) -> str:
     """Return the ports of the nodes from which the victim has no inbound link."""
-    links = victim.items("CLUSTER", "LINKS")
+    links = victim.call_list("CLUSTER", "LINKS")
     connected_ids = {link[3] for link in links if isinstance(link, list) and link[1] == b"from"}
     return ", ".join(
         str(node.port) for node in others if node.node_id.encode() not in connected_ids

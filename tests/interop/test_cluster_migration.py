@@ -115,7 +115,7 @@ def test_redis_cli_8_10_reshard_sequence_succeeds_under_load() -> None:
         # The target reports why the source refuses, and retries until the obstacle is gone.
         source = nodes[0]
         source.call("CLUSTER", "SETSLOT", 4000, "MIGRATING", nodes[1].node_id)
-        task_id = target.text(*MIGRATION, "IMPORT", 500, 999)
+        task_id = target.call_str(*MIGRATION, "IMPORT", 500, 999)
         wait_for(
             lambda: "must be STABLE" in str(migration_tasks(target, "ID", task_id)[0]["last_error"])
         )
@@ -129,6 +129,6 @@ def test_redis_cli_8_10_reshard_sequence_succeeds_under_load() -> None:
 @pytest.mark.usefixtures("redis_8_8")
 def test_cluster_migration_import_from_redis_is_canceled_with_hint() -> None:
     with running(clustrio=1, redis=1) as (ours, _):
-        task_id = ours.text(*MIGRATION, "IMPORT", 9000, 9000)
+        task_id = ours.call_str(*MIGRATION, "IMPORT", 9000, 9000)
         wait_for_task([ours], task_id, "canceled")
         assert "reported-redis-version" in str(migration_tasks(ours, "ALL")[0]["last_error"])

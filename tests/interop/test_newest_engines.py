@@ -235,7 +235,7 @@ def test_cluster_with_newest_engines_reshards_and_fails_over_both_ways(engine: E
         for source, target in ((ours, theirs), (theirs, ours)):
             reshard(source, source, target, 200)
             wait_for_agreement(nodes)
-        assert sum(node.integer("DBSIZE") for node in (ours, theirs, other)) == 300
+        assert sum(node.call_int("DBSIZE") for node in (ours, theirs, other)) == 300
         for primary, replica in ((ours, their_replica), (theirs, our_replica)):
             wait_until("a replica is ready", partial(not_synced_reason, replica), nodes)
             slots = primary.myself().slots
@@ -246,7 +246,7 @@ def test_cluster_with_newest_engines_reshards_and_fails_over_both_ways(engine: E
             wait_until("the replica took over", check, survivors)
             primary.restart()
             wait_for_agreement(nodes)
-        assert sum(node.integer("DBSIZE") for node in (their_replica, our_replica, other)) == 300
+        assert sum(node.call_int("DBSIZE") for node in (their_replica, our_replica, other)) == 300
 
 
 #: The hash tag of slot 0.
@@ -283,12 +283,12 @@ def contents_of_slot(node: Node) -> list[object]:
     node.call("SELECT", 0)
     return [
         other,
-        node.integer("CLUSTER", "COUNTKEYSINSLOT", 0),
-        node.items("DEBUG", "DIGEST-VALUE", *names, stream),
-        node.integer("PEXPIRETIME", f"{TAG}volatile"),
-        sorted(map(str, node.items("HGETALL", fields))),
-        node.items("HPEXPIRETIME", fields, "FIELDS", 2, "one", "two"),
-        node.items("XPENDING", stream, "group"),
+        node.call_int("CLUSTER", "COUNTKEYSINSLOT", 0),
+        node.call_list("DEBUG", "DIGEST-VALUE", *names, stream),
+        node.call_int("PEXPIRETIME", f"{TAG}volatile"),
+        sorted(map(str, node.call_list("HGETALL", fields))),
+        node.call_list("HPEXPIRETIME", fields, "FIELDS", 2, "one", "two"),
+        node.call_list("XPENDING", stream, "group"),
     ]
 
 
@@ -354,7 +354,7 @@ def test_shutdown_failover_promotes_replica_between_clustrio_and_valkey(engine: 
 
 
 def not_synced_reason(replica: Node) -> str:
-    text = replica.text("INFO", "replication")
+    text = replica.call_str("INFO", "replication")
     return "" if "master_link_status:up" in text else text
 
 

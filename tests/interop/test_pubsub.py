@@ -122,7 +122,7 @@ def test_publish_reaches_every_node(nodes: list[Node]) -> None:
     for subscriber in subscribers:
         assert subscriber.call("SUBSCRIBE", "all").items[2] == integer(1)
     for publisher in nodes:
-        assert publisher.integer("PUBLISH", "all", str(publisher.port)) == 1
+        assert publisher.call_int("PUBLISH", "all", str(publisher.port)) == 1
         expected = array(bulk("message"), bulk("all"), bulk(str(publisher.port)))
         for subscriber in subscribers:
             assert subscriber.read() == expected

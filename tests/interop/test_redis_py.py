@@ -44,11 +44,11 @@ def test_redis_py_routes_keys_to_slot_owners(nodes: list[Node], client: Any) -> 
         assert client.set(f"key:{number}", number) is True
     assert client.get("key:7") == b"7"
     assert client.dbsize(target_nodes=client.PRIMARIES) == 100
-    counts = [node.integer("DBSIZE") for node in nodes]
+    counts = [node.call_int("DBSIZE") for node in nodes]
     assert sum(counts) == 100
     assert all(counts)
     for node in nodes:
-        for key in node.items("KEYS", "*"):
+        for key in node.call_list("KEYS", "*"):
             assert isinstance(key, bytes)
             assert node.serves(key_slot(key))
 

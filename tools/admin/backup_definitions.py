@@ -77,7 +77,7 @@ def _check_commands(commands: Sequence[Sequence[bytes]], node: Connection) -> No
     """Raise AdminError unless every command is supported and is allowed in a snapshot."""
     flags: dict[bytes, list[str]] = {}
     for name in {command[0] for command in commands}:
-        match node.items("COMMAND", "INFO", name):
+        match node.call_list("COMMAND", "INFO", name):
             case [[_, _, list(found), *_]]:
                 flags[name] = [each.decode() for each in found if isinstance(each, bytes)]
             case _:
@@ -116,7 +116,7 @@ def _library_restore_steps(
                 f"the files have different versions of the {what}", "restore them one by one"
             )
         for node in nodes:
-            found = node.items("FUNCTION", "LIST", "WITHCODE", "LIBRARYNAME", name)
+            found = node.call_list("FUNCTION", "LIST", "WITHCODE", "LIBRARYNAME", name)
             # LIBRARYNAME matches case-insensitively, so filter for the exact name.
             old = [each for each in found if isinstance(each, list) and each[1] == name]
             if not old or (code not in old[0] and should_replace(f"a different {what}")):
@@ -144,7 +144,7 @@ def _index_restore_steps(
                 continue
             case _:
                 raise AdminError("the definition of an index is corrupt", "use another backup")
-    existing = node.items("FT._LIST") if newest else []
+    existing = node.call_list("FT._LIST") if newest else []
     created = set()
     for (verb, name), schema in newest.items():
         if verb == b"CREATE" and (

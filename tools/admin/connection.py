@@ -189,7 +189,7 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
         host, port = self.address
         return command_line("cli", "-h", host, "-p", port, *self.access.cli_options(host), *args)
 
-    def text(self, *arguments: Argument) -> str:
+    def call_str(self, *arguments: Argument) -> str:
         """Run a command that returns a string."""
         reply = self.call(*arguments)
         if not isinstance(reply, bytes):
@@ -203,7 +203,7 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
             raise self._unexpected_reply_error(arguments, reply)
         return reply
 
-    def items(self, *arguments: Argument) -> list[Reply]:
+    def call_list(self, *arguments: Argument) -> list[Reply]:
         """Run a command that returns an array."""
         reply = self.call(*arguments)
         if not isinstance(reply, list):
@@ -211,13 +211,13 @@ class Connection(contextlib.AbstractContextManager["Connection"]):
         return reply
 
     def info(self, *sections: str) -> dict[str, str]:
-        return parse_info_fields(self.text("INFO", *sections))
+        return parse_info_fields(self.call_str("INFO", *sections))
 
     def scan(self, batch_size: int, pause_s: float = 0) -> Iterator[list[bytes]]:
         """Yield all keys of the node in batches, with a pause between requests."""
         cursor = b"0"
         while True:
-            next_cursor, keys = self.items("SCAN", cursor, "COUNT", batch_size)
+            next_cursor, keys = self.call_list("SCAN", cursor, "COUNT", batch_size)
             if isinstance(keys, list) and keys:
                 yield [key for key in keys if isinstance(key, bytes)]
             if not isinstance(next_cursor, bytes) or next_cursor == b"0":

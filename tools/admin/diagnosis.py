@@ -44,7 +44,7 @@ def maybe_plan(connection: Connection) -> ClusterPlanReply | None:
     """Return the node's plan, or None if the node doesn't use `cluster-join`."""
     if "cluster_plan_state" not in connection.info("cluster"):
         return None
-    return parse_plan(connection.items("CLUSTER", "PLAN"))
+    return parse_plan(connection.call_list("CLUSTER", "PLAN"))
 
 
 def key_counts(node: Member, slots: Iterable[int]) -> dict[int, int]:
@@ -352,7 +352,7 @@ def _health_problems(cluster: Cluster, *, is_explained: bool) -> list[Problem]:
             )
             found.append(Problem("failing", text, (node.name,), hint=hint))
         try:
-            state = node.connection.text("CLUSTER", "INFO")
+            state = node.connection.call_str("CLUSTER", "INFO")
         except AdminError as failure:
             found.append(Problem("unreachable", failure.text, (node.name,)))
             continue

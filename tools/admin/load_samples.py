@@ -173,7 +173,7 @@ def read_first_plan(cluster: Cluster, samples: Mapping[str, Sample]) -> ClusterP
         sample = samples.get(node.node_id)
         if sample is not None and "cluster_plan_state" in sample.info:
             with suppress(AdminError):
-                return parse_plan(node.connection.items("CLUSTER", "PLAN"))
+                return parse_plan(node.connection.call_list("CLUSTER", "PLAN"))
     return None
 
 

@@ -63,7 +63,7 @@ class MoveStatistics:
 def read_migration_jobs(connection: Connection) -> list[SlotMigrationJob]:
     """Return a node's atomic migrations, or an empty list if it doesn't support them."""
     try:
-        entries = connection.items("CLUSTER", "GETSLOTMIGRATIONS")
+        entries = connection.call_list("CLUSTER", "GETSLOTMIGRATIONS")
     except ReplyError as failure:
         if failure.kind in ("NOAUTH", "NOPERM", "WRONGPASS"):
             raise
@@ -267,7 +267,7 @@ class SlotMover:
         moved = gone = failures = 0
         deadline_s = time.monotonic() + self.options.timeout_s
         while True:
-            reply = connection.items("CLUSTER", "GETKEYSINSLOT", slot, self.options.batch_size)
+            reply = connection.call_list("CLUSTER", "GETKEYSINSLOT", slot, self.options.batch_size)
             keys = [key for key in reply if isinstance(key, bytes)]
             if not keys:
                 return moved

@@ -21,7 +21,7 @@ def _read_node_state(node: Member, before: NodeState | None) -> NodeState:
     line = node.line
     try:
         info = (
-            parse_info_fields(node.connection.text("CLUSTER", "INFO"))
+            parse_info_fields(node.connection.call_str("CLUSTER", "INFO"))
             if node.is_reachable
             else None
         )

@@ -80,7 +80,7 @@ def _decode_losslessly(reply: Reply) -> str:
 
 def _read_users(connection: Connection) -> dict[str, str]:
     users: dict[str, str] = {}
-    for line in connection.items("ACL", "LIST"):
+    for line in connection.call_list("ACL", "LIST"):
         _, name, rules = _decode_losslessly(line).split(" ", 2)
         # Only some servers list these defaults.
         users[name] = rules.replace(" sanitize-payload", "").replace(" alldbs", "")
@@ -88,7 +88,7 @@ def _read_users(connection: Connection) -> dict[str, str]:
 
 
 def _read_settings(connection: Connection) -> dict[str, str]:
-    flat = [_decode_losslessly(item) for item in connection.items("CONFIG", "GET", "*")]
+    flat = [_decode_losslessly(item) for item in connection.call_list("CONFIG", "GET", "*")]
     pairs = zip(flat[::2], flat[1::2], strict=True)
     return {name: value for name, value in pairs if _is_shared_setting(name)}
 
@@ -101,7 +101,7 @@ def _is_shared_setting(name: str) -> bool:
 
 def _read_functions(connection: Connection) -> dict[str, str]:
     try:
-        libraries = connection.items("FUNCTION", "LIST", "WITHCODE")
+        libraries = connection.call_list("FUNCTION", "LIST", "WITHCODE")
     except ReplyError as failure:
         if "unknown command" in failure.text:
             return {}  # The server is older than Redis 7.

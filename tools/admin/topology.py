@@ -77,7 +77,7 @@ def _member_sort_key(node: Member) -> tuple[bool, int, str]:
 
 
 def read_cluster_nodes(connection: Connection) -> dict[str, ClusterNodesLine]:
-    return parse_nodes(connection.text("CLUSTER", "NODES"), connection.address.host)
+    return parse_nodes(connection.call_str("CLUSTER", "NODES"), connection.address.host)
 
 
 class Cluster(AbstractContextManager["Cluster"]):

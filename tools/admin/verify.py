@@ -163,7 +163,7 @@ def _sample_source_keys(
 def _scan_keys(node: Connection) -> Iterator[Sequence[bytes]]:
     cursor = b"0"
     while True:
-        reply, keys = node.items("SCAN", cursor, "COUNT", _BATCH_SIZE)
+        reply, keys = node.call_list("SCAN", cursor, "COUNT", _BATCH_SIZE)
         assert isinstance(reply, bytes)
         assert isinstance(keys, list)
         yield [key for key in keys if isinstance(key, bytes)]

@@ -17,7 +17,7 @@ _MIGRATE_TIMEOUT_MS: Final = 5000
 
 def current_node_id(node: Node) -> str:
     """Return a node's current ID, which CLUSTER RESET HARD may have changed."""
-    return node.text("CLUSTER", "MYID")
+    return node.call_str("CLUSTER", "MYID")
 
 
 def count_keys(node: Node, slots: SlotSet) -> int:
@@ -36,7 +36,7 @@ def migrate_slots_atomically(source: Node, target: Node, slots: SlotSet) -> None
     )
 
     def job() -> SlotMigrationJob:
-        jobs = parse_migration_jobs(source.items("CLUSTER", "GETSLOTMIGRATIONS"))
+        jobs = parse_migration_jobs(source.call_list("CLUSTER", "GETSLOTMIGRATIONS"))
         found = next((each for each in jobs if each.slots == slots), None)
         return found or SlotMigrationJob("", "", slots, "", "failed", f"{source} has restarted")
 

@@ -180,15 +180,15 @@ class Node:
             caller.call("SELECT", database)
         return caller
 
-    def text(self, *arguments: Argument) -> str:
+    def call_str(self, *arguments: Argument) -> str:
         """Run a command that replies with a string, and return the decoded reply."""
         return self._call_expecting_type(bytes, arguments).decode(errors="replace")
 
-    def integer(self, *arguments: Argument) -> int:
+    def call_int(self, *arguments: Argument) -> int:
         """Run a command that replies with an integer, and return the reply."""
         return self._call_expecting_type(int, arguments)
 
-    def items(self, *arguments: Argument) -> list[Reply]:
+    def call_list(self, *arguments: Argument) -> list[Reply]:
         """Run a command that replies with an array, and return the reply."""
         return self._call_expecting_type(list, arguments)
 
@@ -200,7 +200,7 @@ class Node:
 
     def cluster_nodes(self) -> dict[str, ClusterNodesLine]:
         """Return the parsed output of CLUSTER NODES, keyed by node ID."""
-        return parse_nodes(self.text("CLUSTER", "NODES"))
+        return parse_nodes(self.call_str("CLUSTER", "NODES"))
 
     def myself(self) -> ClusterNodesLine:
         """Return the node's own entry in CLUSTER NODES."""
@@ -221,11 +221,11 @@ class Node:
 
     def cluster_info(self) -> Mapping[str, str]:
         """Return the fields of CLUSTER INFO."""
-        return parse_info_fields(self.text("CLUSTER", "INFO"))
+        return parse_info_fields(self.call_str("CLUSTER", "INFO"))
 
     def info(self, section: str) -> Mapping[str, str]:
         """Return the fields of an INFO section."""
-        return parse_info_fields(self.text("INFO", section))
+        return parse_info_fields(self.call_str("INFO", section))
 
     def log(self) -> str:
         """Return the contents of the node's log file."""

@@ -137,7 +137,7 @@ def test_call_all_shards_collects_replies_and_errors_from_every_shard(
     for number in range(20):
         client.set(f"key:{number}", 1)
     primaries = [node for node in cluster.nodes if node.role == "primary"]
-    expected = sum(node.integer("DBSIZE") for node in primaries)
+    expected = sum(node.call_int("DBSIZE") for node in primaries)
     assert [node.call("ALL.KEYS") for node in primaries] == [expected] * 2
     with pytest.raises(CallError, match=r"unknown command 'NOPE'.*\(from 127"):
         primaries[0].call("ALL.FAIL")

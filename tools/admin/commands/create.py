@@ -186,7 +186,7 @@ def _wait_until_serving(first: JoinCandidate, run: _CreateContext) -> float:
 
         def complaint() -> str:
             for node in cluster.reachable:
-                if "cluster_state:ok" not in node.connection.text("CLUSTER", "INFO"):
+                if "cluster_state:ok" not in node.connection.call_str("CLUSTER", "INFO"):
                     return f"{node.name} reports cluster_state:fail"
             for shard in read_durable_shards(cluster):
                 if shard.non_members:

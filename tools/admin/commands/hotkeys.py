@@ -30,7 +30,7 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
     """Use INFO hotkeys if all primaries support it; otherwise scan the keys' LFU counters."""
     with open_cluster(options) as cluster:
         nodes = [node for node in cluster.primaries if node.line.slots and node.is_reachable]
-        texts = [node.connection.text("INFO", "hotkeys") for node in nodes]
+        texts = [node.connection.call_str("INFO", "hotkeys") for node in nodes]
         if texts and all("# Hotkeys" in text for text in texts):
             return _report_from_info(nodes, texts, options.top, screen)
         return _report_from_lfu_scan(cluster, options, screen)
@@ -63,7 +63,7 @@ def _report_from_info(
 
 
 def _lfu_required_error(node: Member) -> AdminError:
-    settings = [node.connection.items("CONFIG", "GET", name)[-1] for name in _EVICTION_SETTINGS]
+    settings = [node.connection.call_list("CONFIG", "GET", name)[-1] for name in _EVICTION_SETTINGS]
     warning = ""
     if settings[0] != b"0" and settings[1] == b"noeviction":
         warning = (

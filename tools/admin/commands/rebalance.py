@@ -187,7 +187,7 @@ def _memory_per_slot(node: Member) -> Mapping[int, float]:
         if stats:
             return stats
     keys = key_counts(node, node.line.slots)
-    fields = parse_info_fields(node.connection.text("INFO", "memory"))
+    fields = parse_info_fields(node.connection.call_str("INFO", "memory"))
     data_bytes = float(fields.get("used_memory_dataset") or fields.get("used_memory") or 0)
     per_key = data_bytes / (sum(keys.values()) or 1)
     return {slot: number * per_key for slot, number in keys.items()}
@@ -197,7 +197,7 @@ def _slot_stats(node: Member, name: bytes, *, is_needed: bool = True) -> Mapping
     args = ("CLUSTER", "SLOT-STATS", "SLOTSRANGE", 0, 16_383)
     loads: dict[int, float] = {}
     if node.connection.supports(*args[:3], 0, 0):
-        for entry in node.connection.items(*args):
+        for entry in node.connection.call_list(*args):
             if not (isinstance(entry, list) and len(entry) == 2):
                 continue
             slot, stats = entry

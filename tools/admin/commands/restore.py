@@ -445,7 +445,7 @@ def _not_persisted_reason(connection: Connection, replica_count: int, *, has_aof
         and connection.number("WAIT", replica_count, _WAIT_COMMAND_TIMEOUT_MS) < replica_count
     ):
         return f"a replica of {connection.address} is behind"
-    if has_aof and not connection.items("WAITAOF", 1, 0, _WAIT_COMMAND_TIMEOUT_MS)[0]:
+    if has_aof and not connection.call_list("WAITAOF", 1, 0, _WAIT_COMMAND_TIMEOUT_MS)[0]:
         return f"{connection.address} has not synced its AOF"
     return ""
 
@@ -463,7 +463,7 @@ def _filter_by_existence(
 
 def _node_time_ms(connection: Connection) -> int:
     """Return the node's current time, since its clock determines which keys have expired."""
-    match connection.items("TIME"):
+    match connection.call_list("TIME"):
         case [bytes(seconds), bytes(microseconds)]:
             return int(seconds) * 1000 + int(microseconds) // 1000
         case reply:

@@ -53,12 +53,12 @@ def _fetch_curve(options: argparse.Namespace) -> MissRatioCurve:
     address, access = parse_single_address([options.address]), parse_connection_options(options)
     with ExitStack() as stack:
         connections = [stack.enter_context(Connection(address, access))]
-        if "cluster_enabled:1" in connections[0].text("INFO", "cluster"):
+        if "cluster_enabled:1" in connections[0].call_str("INFO", "cluster"):
             cluster = stack.enter_context(Cluster(address, access))
             connections = [node.connection for node in cluster.primaries if node.line.slots]
         curves = []
         for connection in connections:
-            curves.append(parse_curve(parse_info_fields(connection.text("INFO", "stats"))))
+            curves.append(parse_curve(parse_info_fields(connection.call_str("INFO", "stats"))))
             if curves[-1] is None:
                 raise AdminError(f"{connection.address} {_NO_CURVE_MESSAGE}", "try again later")
     if (curve := combine_curves(filter(None, curves))) is None:

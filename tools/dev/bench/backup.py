@@ -112,10 +112,10 @@ def backup_and_restore(
         node.call("FLUSHALL")
     admin("restore", other.nodes[0].address, location, "--yes")
     one, two = (
-        int(other.primary_of(key).text("GET", key))
+        int(other.primary_of(key).call_str("GET", key))
         for key in (FIRST_COUNTER_KEY, SECOND_COUNTER_KEY)
     )
-    found = sum(node.integer("DBSIZE") for node in other.nodes)
+    found = sum(node.call_int("DBSIZE") for node in other.nodes)
     return BackupResult(
         keys + 2 - found, one, two, saved["pauses_ms"], round(counting.result() * 1000)
     )

@@ -198,7 +198,7 @@ def move_atomically(source: Node, target: Node, slots: range) -> None:
     ends = (slots.start, slots.stop - 1)
     source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", *ends, "NODE", target.node_id)
     while True:
-        row = source.items("CLUSTER", "GETSLOTMIGRATIONS")[0]
+        row = source.call_list("CLUSTER", "GETSLOTMIGRATIONS")[0]
         assert isinstance(row, list)
         state = row[row.index(b"state") + 1]
         if state == b"success":

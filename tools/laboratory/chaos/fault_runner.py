@@ -359,7 +359,7 @@ class FaultRunner:
         return finished
 
     def _set_slot_owner(self, slot: int, owner: Node) -> None:
-        name = owner.text("CLUSTER", "MYID")
+        name = owner.call_str("CLUSTER", "MYID")
         for node in self._cluster.nodes:
             with contextlib.suppress(*_EXPECTED_ERRORS):
                 node.call("CLUSTER", "SETSLOT", slot, "NODE", name)

@@ -312,7 +312,7 @@ class Controller:
         member = NewNode(node.node_id, node.address, None, SlotSet())
         if primary is not None:
             seq = self._publish(lambda event_log, now: event_log.record_node_added(now, member, 0))
-            node.call("CLUSTER", "REPLICATE", self._node(primary).text("CLUSTER", "MYID"))
+            node.call("CLUSTER", "REPLICATE", self._node(primary).call_str("CLUSTER", "MYID"))
             return seq
         share = SLOT_COUNT // (len(self._event_log.owners) + 1)
         seq = self._publish(lambda event_log, now: event_log.record_node_added(now, member, share))
@@ -341,7 +341,7 @@ class Controller:
         if node is None:
             raise HttpError(409, "no node is responding", "bring one back with 'clustrio heal'")
         node.call("CLUSTER", "SHAPE", action.shards, action.replicas)
-        plan = parse_plan(node.items("CLUSTER", "PLAN"))
+        plan = parse_plan(node.call_list("CLUSTER", "PLAN"))
         return self._publish(lambda event_log, now: event_log.record_plan(now, plan))
 
     @property
@@ -378,7 +378,7 @@ class Controller:
         """Return whether a node reports itself as a spare. Other nodes can't determine that."""
         if self._event_log.fault_of(node.number):
             return False
-        return node.node_id in parse_plan(node.items("CLUSTER", "PLAN")).spare_ids
+        return node.node_id in parse_plan(node.call_list("CLUSTER", "PLAN")).spare_ids
 
     def _inject_reply(self, action: InjectReply) -> int:
         self._cluster.inject_error(

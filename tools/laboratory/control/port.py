@@ -57,7 +57,7 @@ class ControlPort(WebServer):
         self._started_s = clocks.monotonic()
         self._event_log = EventLog(_members(cluster), cluster.node_timeout_ms)
         if cluster.is_self_managed:
-            self._event_log.plan = parse_plan(cluster.nodes[0].items("CLUSTER", "PLAN"))
+            self._event_log.plan = parse_plan(cluster.nodes[0].call_list("CLUSTER", "PLAN"))
         try:
             super().__init__(port, host)
         except OSError as failure:
