@@ -3,8 +3,8 @@
 from ..node.core import HashValue, Vectors, add_bits, compare_rows_with, has_bits, hash32, hash64
 from ..node.data.module_types import PackedValue, size_of
 from ..node.extensions.budget import OverBudgetError
-from ..node.extensions.databases import delete_keys, expired_of, key_names, own_slot_count
-from ..node.extensions.running import updating
+from ..node.extensions.databases import delete_keys, filter_expired_keys, key_names, own_slot_count
+from ..node.extensions.running import index_update_budget
 from ..node.values.glob import compile_glob
 from ..node.values.numbers import parse_unsigned
 from ..slots.hashing import SLOT_COUNT
@@ -19,13 +19,13 @@ __all__ = [
     "compare_rows_with",
     "compile_glob",
     "delete_keys",
-    "expired_of",
+    "filter_expired_keys",
     "has_bits",
     "hash32",
     "hash64",
+    "index_update_budget",
     "key_names",
     "own_slot_count",
     "parse_unsigned",
     "size_of",
-    "updating",
 ]

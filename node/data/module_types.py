@@ -43,14 +43,14 @@ class SavedParts(Iterator[Any]):
     def _next_of_type(self, kind: type[T]) -> T:
         return _require_type(self.__next__(), kind)
 
-    def integer(self, least: int = 0, most: int = INTEGER_MAXIMUM) -> int:
+    def integer(self, minimum: int = 0, maximum: int = INTEGER_MAXIMUM) -> int:
         """Return the next part as an integer. Raise ValueError if it's out of range."""
         number = self._next_of_type(int)
-        if not least <= number <= most:
+        if not minimum <= number <= maximum:
             raise ValueError(f"the number {number} is not between {least} and {most}")
         return number
 
-    def word(self) -> int:
+    def uint64(self) -> int:
         """Return the next part as an unsigned 64-bit integer."""
         return self.integer(0, (1 << 64) - 1)
 

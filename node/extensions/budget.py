@@ -63,11 +63,11 @@ class Budget:
         log: Log | None = None,
         *,
         is_limited: bool = True,
-        reply_room: int = 0,
+        reply_limit_bytes: int = 0,
     ) -> None:
         self._config, self.timer, self._log = config, timer, log
         #: The client's output limit in bytes, or 0 if there is none.
-        self._reply_limit_bytes = reply_room
+        self._reply_limit_bytes = reply_limit_bytes
         #: The directive that determines `_limit_bytes`, for the error message.
         self._limit_directive = b"maxmemory"
         self.used_bytes = 0

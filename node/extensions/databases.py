@@ -1,6 +1,6 @@
 """Database-wide access for extensions such as indexes.
 
-    set_metadata(b"shop.rules", [b"SHOP.RULES", *words], rules)
+    set_metadata(b"shop.rules", [b"SHOP.RULES", *args], rules)
 
 In addition to its keys, a database has metadata, such as index definitions. Metadata is replicated
 and persisted as the command that recreates it, and FLUSHALL removes it. Scratch data is local to
@@ -27,13 +27,13 @@ _CACHE_MAXMEMORY_DIVISOR: Final = 8
 
 
 def metadata_info_section(context: NodeContext) -> list[tuple[str, str]]:
-    """Return an INFO line for each metadata value with a `name` and a `figures` method."""
+    """Return an INFO line for each metadata value with a `name` and a `stats` method."""
     lines: list[str] = []
     for database in context.keyspace.existing_databases():
         for each in database.metadata.values():
-            if hasattr(each.value, "figures"):
+            if hasattr(each.value, "stats"):
                 parts = {"name": quote(each.value.name, ":/"), "db": database.index}
-                parts.update(each.value.figures())
+                parts.update(each.value.stats())
                 lines.append(",".join(f"{name}={value}" for name, value in parts.items()))
     return [(f"index{number}", line) for number, line in enumerate(lines)]
 
@@ -115,7 +115,7 @@ def scratch() -> dict[Any, Any]:
     return _database().scratch
 
 
-def cache_limit() -> int:
+def scratch_limit_bytes() -> int:
     """Return the size limit in bytes for a cache in `scratch()`, or 0 outside a command."""
     session = THREAD_STATE.running.session
     if session is None:
@@ -138,7 +138,7 @@ def can_access_prefix(prefix: bytes, *, writes: bool = False) -> bool:
     return session.account.may_use_prefix(prefix, session.db.index, writes=writes)
 
 
-def require_all_keys(*, writes: bool = False) -> None:
+def require_access_to_all_keys(*, writes: bool = False) -> None:
     """Raise a NOPERM error unless the client may read all keys.
 
     If `writes` is true, write access is required as well. Use this in internal commands that only
@@ -159,7 +159,7 @@ def peek(key: bytes) -> Any:
     return plain(database.stored(key)) if database.is_unexpired(key) else None
 
 
-def expired_of(keys: Iterable[bytes]) -> list[bytes]:
+def filter_expired_keys(keys: Iterable[bytes]) -> list[bytes]:
     """Return the given keys that have expired but haven't been deleted yet."""
     database = _database()
     if not database.volatile_key_count:

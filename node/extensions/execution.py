@@ -141,7 +141,7 @@ class Key(Generic[V]):
         """Whether the key exists, regardless of its type."""
         return self._database.exists(self.name)
 
-    def beside(self, name: bytes, *, is_write: bool = False) -> "Key[V]":
+    def sibling(self, name: bytes, *, is_write: bool = False) -> "Key[V]":
         """Return another key in the same slot, for commands that look up keys themselves."""
         key: Key[V] = Key(name, self._value_type, self._database, is_write)
         if is_write:
@@ -149,7 +149,7 @@ class Key(Generic[V]):
         return key
 
     @property
-    def fits(self) -> bool:
+    def has_expected_type(self) -> bool:
         """Whether the key either doesn't exist or holds a value of the expected type."""
         try:
             return self.value is None or True
@@ -167,14 +167,14 @@ class Key(Generic[V]):
         assert self.value is not None
         return self.value
 
-    def delete_emptied(self) -> None:
+    def delete_after_last_element(self) -> None:
         """Delete the key after its last element has been removed.
 
         The command's keyspace event is emitted before the `del` event.
         """
         self.value, self._is_emptied = None, True
 
-    def settle(self, event: bytes, *, is_unchanged: bool) -> None:
+    def commit(self, event: bytes, *, is_unchanged: bool) -> None:
         """Commit the function's changes. Internal to this package."""
         database, name, value = self._database, self.name, self._value
         if self._is_new and is_unchanged:
@@ -190,7 +190,7 @@ class Key(Generic[V]):
                 database.changed(name, "d", event)
             database.changed(name, "g", b"del")
 
-    def release(self, event: bytes, *, is_unchanged: bool) -> None:
+    def commit_before_suspend(self, event: bytes, *, is_unchanged: bool) -> None:
         """Commit the changes of a function that is being suspended. Internal to this package.
 
         Replicas receive the value, because they don't repeat the work. The value is read again when
@@ -198,7 +198,7 @@ class Key(Generic[V]):
         """
         database, name = self._database, self.name
         dirty = database.effects.dirty
-        self.settle(event, is_unchanged=is_unchanged)
+        self.commit(event, is_unchanged=is_unchanged)
         if database.effects.dirty != dirty:
             commands: Iterable[Sequence[bytes]] = [(b"DEL", name)]
             if self._value is not None:
@@ -206,7 +206,7 @@ class Key(Generic[V]):
             database.effects.propagate_instead(database.index, *commands)
         self._is_read = self._is_assigned = self._is_new = self._is_emptied = False
 
-    def restore(self, event: bytes) -> None:
+    def propagate_after_failure(self, event: bytes) -> None:
         """Resend the value to replicas and the AOF after a failure. Internal to this package."""
         if self._value is not None and not self._is_assigned:
             propagate_whole_value(self._database, self.name, self._value, event)
@@ -301,13 +301,13 @@ def make_keys_command(
             result = function(*arguments)
         except Exception as failure:
             for key in keys if _may_leave_partial_changes(failure) else ():
-                key.restore(event)
+                key.propagate_after_failure(event)
             raise
         finally:
             running.end(started_ns)
             running.keys = []  # Don't keep their values alive after a DEL.
         for key in keys:
-            key.settle(event, is_unchanged=running.is_unchanged)
+            key.commit(event, is_unchanged=running.is_unchanged)
         return encode_reply(running, session, result, True)
 
     return write_command if is_write else read_command
@@ -392,7 +392,7 @@ class _KeyScope:
         if isinstance(failure, Exception) and not _may_leave_partial_changes(failure):
             return
         for key in self._keys:
-            key.release(self._event, is_unchanged=running.is_unchanged)
+            key.commit_before_suspend(self._event, is_unchanged=running.is_unchanged)
 
 
 def make_generator_command(

@@ -54,32 +54,32 @@ def _session() -> Session:
     return session
 
 
-def now() -> int:
+def now_ms() -> int:
     """Return the node's current Unix time in milliseconds."""
     return _session().context.clock.now_ms
 
 
-def timer() -> int:
+def monotonic_ns() -> int:
     """Return the value of a monotonic clock in nanoseconds, for measuring durations."""
     return _session().context.timer()
 
 
-def random() -> RandomGenerator:
+def random_generator() -> RandomGenerator:
     """Return the node's random number generator."""
     return _session().context.rng
 
 
-def propagate(*words: bytes) -> None:
+def propagate(*args: bytes) -> None:
     """Send the given command to replicas and the AOF instead of the running command.
 
     Use this in commands that depend on the time or on randomness. Only call it if something has
     changed.
     """
     database = _session().db
-    database.effects.propagate_instead(database.index, words)
+    database.effects.propagate_instead(database.index, args)
 
 
-def protocol() -> int:
+def resp_version() -> int:
     """Return the client's RESP version, 2 or 3, for replies that depend on it."""
     session = _session()
     # A replica must accept anything that a client of its primary could request. Its replies are
@@ -249,7 +249,7 @@ def _build_argument_reader(
         arguments = arguments[: len(parameters)]
     if len(arguments) != len(parameters):
         raise TypeError(
-            f"the function needs a parameter for each of {len(arguments)} arguments, or `*words`"
+            f"the function needs a parameter for each of {len(arguments)} arguments, or `*args`"
         )
     for argument, parameter in zip(arguments, parameters, strict=True):
         if argument.is_optional and parameter.default is Parameter.empty:
@@ -271,7 +271,7 @@ def _build_argument_reader(
 
     if takes_rest or (is_plain and not any(each.is_optional for each in arguments)):
         if not is_plain:
-            raise TypeError("only simple arguments can precede `*words`")
+            raise TypeError("only simple arguments can precede `*args`")
         converters = enumerate(map(find, arguments, annotations))
         return ArgumentReader(first, [(index, each) for index, each in converters if each], None)
     defaults = [each.default for each in parameters]
@@ -289,7 +289,7 @@ def _make_key_converter(annotation: Any, *, is_write: bool) -> Converter:
 
     def open_value(arg: bytes) -> Value | None:
         key = _open_key(arg, kind, is_write)
-        if ignores_other_types and not key.fits:
+        if ignores_other_types and not key.has_expected_type:
             return None
         if key.value is None and not may_be_missing:
             if is_write:

@@ -74,7 +74,7 @@ class RunningCommand(Frame):
                     context.timer,
                     context.log,
                     is_limited=is_limited,
-                    reply_room=reply_limit_bytes,
+                    reply_limit_bytes=reply_limit_bytes,
                 )
             )
         return self._budget
@@ -143,7 +143,7 @@ def budget() -> Budget:
 
 
 @contextmanager
-def updating(limits: Budget) -> Iterator[None]:
+def index_update_budget(limits: Budget) -> Iterator[None]:
     """Run an index update with a fresh budget based on `limits`, without a time limit."""
     running = THREAD_STATE.running
     outer = running.update_budget

@@ -59,7 +59,7 @@ class KeyIndex(Protocol):
     def update(self, values: Mapping[bytes, Any], limits: Budget) -> None:
         """Update the index from the keys' stored values, which are None for removed keys.
 
-        Pass `limits` to `updating`.
+        Pass `limits` to `index_update_budget`.
         """
 
 

@@ -43,7 +43,7 @@ class ShardRequest:
     """A request for all primaries."""
 
     words: Sequence[bytes | str | int | float]
-    is_partial: bool = False
+    allow_partial: bool = False
 
 
 def run_in_thread(function: Callable[..., Any], *arguments: Any) -> ThreadJob:
@@ -63,13 +63,13 @@ def pause() -> ThreadJob:
     return PAUSE
 
 
-def call_all_shards(*words: bytes | str | float, is_partial: bool = False) -> ShardRequest:
+def call_all_shards(*args: bytes | str | float, allow_partial: bool = False) -> ShardRequest:
     """Send a request to every shard's primary: `replies = yield call_all_shards("X.LOCAL")`.
 
-    If a primary doesn't respond, the `yield` raises an `Error` that identifies it. If `is_partial`
+    If a primary doesn't respond, the `yield` raises an `Error` that identifies it. If `allow_partial`
     is true, the error is returned in place of that primary's reply instead.
     """
-    return ShardRequest(words, is_partial)
+    return ShardRequest(args, allow_partial)
 
 
 #: A callback that is called in the event loop with a result or an exception.

@@ -22,7 +22,7 @@ from ...extension import (
     command,
     parse_float,
     parse_integer,
-    protocol,
+    resp_version,
     unchanged,
     wrong_arity,
 )
@@ -178,7 +178,7 @@ class Bloom(Value, name="MBbloom--", version=4):
     def load(cls, parts: SavedParts, version: int) -> "Bloom":
         if not 2 <= version <= 4:
             raise ValueError("an unknown version of the format")
-        count, layer_count, options = parts.word(), parts.integer(), parts.integer()
+        count, layer_count, options = parts.uint64(), parts.integer(), parts.integer()
         expansion = parts.integer() if version == 4 else 2
         layers = []
         for _ in range(layer_count):
@@ -280,22 +280,22 @@ def reserve(key: Key[Bloom], error_rate: bytes, capacity: bytes, *options: bytes
     "write denyoom",
     complexity="O(N), N items",
 )
-def insert(key: Key[Bloom], *words: bytes) -> list[bool | Error]:
+def insert(key: Key[Bloom], *args: bytes) -> list[bool | Error]:
     """Adds items to a Bloom filter, creating it with the given options if necessary."""
     capacity, rate, expansion, is_non_scaling, creates = 100, 0.01, 2, False, True
     position = 0
     # Like Redis, identify options by their first letters only.
-    while position < len(words) and words[position][:1].upper() != b"I":
-        name, position = words[position].upper(), position + 1
+    while position < len(args) and args[position][:1].upper() != b"I":
+        name, position = args[position].upper(), position + 1
         if name[:1] == b"N":
             creates = creates and name[2:3] != b"C"
             is_non_scaling = is_non_scaling or name[2:3] != b"C"
             continue
         if name[:1] not in (b"E", b"C"):
             raise Error("Unknown argument received", code="")
-        if position == len(words):
+        if position == len(args):
             raise wrong_arity("bf.insert")
-        arg, position = words[position], position + 1
+        arg, position = args[position], position + 1
         if name[:1] == b"C":
             capacity = _parse_capacity(arg, Error("Bad capacity", code=""))
         elif name[:2] == b"ER":
@@ -305,7 +305,7 @@ def insert(key: Key[Bloom], *words: bytes) -> list[bool | Error]:
             if number is None or not 0 <= number <= _EXPANSION_MAX:
                 raise Error("Bad expansion", code="")
             expansion = number
-    items = words[position + 1 :]
+    items = args[position + 1 :]
     if not items:
         raise wrong_arity("bf.insert")
     if key.value is None:
@@ -385,7 +385,7 @@ def info(key: Key[Bloom], *names: bytes) -> dict[Status, int | None] | list[int 
         name = _INFO_FIELD_BY_OPTION.get(names[0].upper())
         if name is None:
             raise Error("Invalid information value", code="")
-        if protocol() == 2:
+        if resp_version() == 2:
             return [fields[name]]
         fields = {name: fields[name]}
     return {Status(name.encode()): value for name, value in fields.items()}

@@ -69,7 +69,12 @@ class CountMinSketch(Value, name="CMSk-TYPE"):
 
     @classmethod
     def load(cls, parts: SavedParts, version: int) -> "CountMinSketch":
-        width, depth, total, counters = parts.integer(1), parts.integer(1), parts.word(), array("I")
+        width, depth, total, counters = (
+            parts.integer(1),
+            parts.integer(1),
+            parts.uint64(),
+            array("I"),
+        )
         for chunk in parts.chunks():
             counters.frombytes(chunk)
         if version or len(counters) != width * depth:
@@ -172,30 +177,30 @@ def info(key: Key[CountMinSketch]) -> dict[Status, int]:
     "write denyoom",
     complexity="O(N), N counters",
 )
-def merge(key: Key[CountMinSketch], number: bytes, *words: bytes) -> Status:
+def merge(key: Key[CountMinSketch], number: bytes, *args: bytes) -> Status:
     """Replaces a sketch with the weighted sum of other sketches."""
     count = parse_integer(number)
     if count is None:
         raise _error("invalid numkeys")
     if count <= 0:
         raise _error("Number of keys must be positive")
-    upper = [arg.upper() for arg in words]
-    weights = [1] * min(count, len(words))
+    upper = [arg.upper() for arg in args]
+    weights = [1] * min(count, len(args))
     has_weights = b"WEIGHTS" in upper
-    if not has_weights and count != len(words):
+    if not has_weights and count != len(args):
         raise _error("wrong number of keys")
-    if has_weights and (upper.index(b"WEIGHTS") != count or len(words) != 1 + 2 * count):
+    if has_weights and (upper.index(b"WEIGHTS") != count or len(args) != 1 + 2 * count):
         raise _error("wrong number of keys/weights")
     # Validate first: key permissions are only checked for well-formed requests.
     target = _existing_sketch(key)
     sources = []
-    for index, name in enumerate(words[:count]):
+    for index, name in enumerate(args[:count]):
         if has_weights:
-            weight = parse_integer(words[count + 1 + index])
+            weight = parse_integer(args[count + 1 + index])
             if weight is None:
                 raise _error("invalid weight value")
             weights[index] = weight
-        source = _existing_sketch(key.beside(name))
+        source = _existing_sketch(key.sibling(name))
         if (source.width, source.depth) != (target.width, target.depth):
             raise _error("width/depth is not equal")
         sources.append(source)

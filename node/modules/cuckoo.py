@@ -21,7 +21,7 @@ from ...extension import (
     check_memory,
     command,
     parse_integer,
-    protocol,
+    resp_version,
     unchanged,
     wrong_arity,
 )
@@ -343,10 +343,10 @@ def _insert(key: Key[Cuckoo], name: str, args: Sequence[bytes], *, is_unique: bo
     "write denyoom",
     complexity="O(N), N items",
 )
-def insert(key: Key[Cuckoo], *words: bytes) -> list[int] | list[bool]:
+def insert(key: Key[Cuckoo], *args: bytes) -> list[int] | list[bool]:
     """Adds items to a Cuckoo filter, creating it if necessary."""
-    results = _insert(key, "cf.insert", words, is_unique=False)
-    return [result == _ADDED for result in results] if protocol() == 3 else results
+    results = _insert(key, "cf.insert", args, is_unique=False)
+    return [result == _ADDED for result in results] if resp_version() == 3 else results
 
 
 @command(
@@ -354,9 +354,9 @@ def insert(key: Key[Cuckoo], *words: bytes) -> list[int] | list[bool]:
     "write denyoom",
     complexity="O(N), N items",
 )
-def insert_if_absent(key: Key[Cuckoo], *words: bytes) -> list[int]:
+def insert_if_absent(key: Key[Cuckoo], *args: bytes) -> list[int]:
     """Adds items to a Cuckoo filter unless they already exist."""
-    return _insert(key, "cf.insertnx", words, is_unique=True)
+    return _insert(key, "cf.insertnx", args, is_unique=True)
 
 
 # --- items ---------------------------------------------------------------------------------------

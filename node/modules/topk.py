@@ -219,19 +219,19 @@ def _require_topk(key: Key[TopK]) -> TopK:
     "write denyoom",
     complexity="O(1)",
 )
-def topk_reserve(key: Key[TopK], *words: bytes) -> Status:
+def topk_reserve(key: Key[TopK], *args: bytes) -> Status:
     """Creates a list of the most frequent items."""
-    if len(words) not in (1, 4):
+    if len(args) not in (1, 4):
         raise wrong_arity("topk.reserve")
     if key.exists:
         raise _error("key already exists")
     sizes = []
-    for name, arg in zip(("k", "width", "depth"), words, strict=False):
+    for name, arg in zip(("k", "width", "depth"), args, strict=False):
         size = parse_integer(arg)
         if size is None or not 1 <= size <= _UINT32_MAX:
             raise _error(f"invalid {name}")
         sizes.append(size)
-    decay = parse_float(words[3]) if len(words) > 1 else 0.9
+    decay = parse_float(args[3]) if len(args) > 1 else 0.9
     if decay is None or not 0 < decay <= 1:
         raise _error("invalid decay value. must be '<= 1' & '> 0'")
     if len(sizes) == 3 and sizes[1] * sizes[2] > 1 << 40:
@@ -287,17 +287,17 @@ def topk_count(key: Key[TopK], *items: bytes) -> list[int]:
 
 
 @command("TOPK.LIST key [WITHCOUNT]", "readonly", complexity="O(N log N), N items")
-def topk_list(key: Key[TopK], *words: bytes) -> list[bytes | int | None]:
+def topk_list(key: Key[TopK], *args: bytes) -> list[bytes | int | None]:
     """Returns the most frequent items."""
-    if len(words) > 1:
+    if len(args) > 1:
         raise wrong_arity("topk.list")
-    if words and not b"WITHCOUNT".startswith(words[0].upper()):
+    if args and not b"WITHCOUNT".startswith(args[0].upper()):
         raise Error("keyword expected", code="WITHCOUNT")
     entries = sorted(_require_topk(key).heap, key=lambda entry: -entry.count)
     replies: list[bytes | int | None] = []
     for entry in entries:
         if entry.count:
-            replies += (entry.item, entry.count) if words else (entry.item,)
+            replies += (entry.item, entry.count) if args else (entry.item,)
     return replies
 
 

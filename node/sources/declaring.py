@@ -1,6 +1,6 @@
 """The `@source` decorator, which declares a function that loads keys matching a pattern.
 
-    @source("user:{id}", ttl="10m", absent="30s")
+    @source("user:{id}", ttl="10m", absent_ttl="30s")
     def load_user(id: int) -> bytes | None:
         row = database.execute("select name from users where id = %s", (id,)).fetchone()
         return row and row[0]
@@ -37,7 +37,7 @@ class SourceFunction(Generic[P, T]):
         template: str,
         *,
         ttl: Duration | Callable[[Any], Duration],
-        absent: Duration,
+        absent_ttl: Duration,
         wait: Duration,
     ) -> None:
         fields = [(name, spec, kind) for _, name, spec, kind in Formatter().parse(template)]
@@ -54,7 +54,7 @@ class SourceFunction(Generic[P, T]):
             )
         self.pattern = KeyPattern(text)
         self.wait_ms = duration_to_ms(wait)
-        self.absent_ms = max(1, duration_to_ms(absent))
+        self.absent_ms = max(1, duration_to_ms(absent_ttl))
         self.is_async = iscoroutinefunction(function)
         self._function = function
         #: The writer function, if any.
@@ -72,7 +72,7 @@ class SourceFunction(Generic[P, T]):
         return self._function(*args, **kwargs)
 
     def writer(
-        self, *, behind: Duration = "1s", batch: int = 500, wait: Duration = 0
+        self, *, behind: Duration = "1s", batch_size: int = 500, wait: Duration = 0
     ) -> Callable[[Callable[..., W]], Callable[..., W]]:
         """Declare a function that writes clients' changes to the database in batches.
 
@@ -170,19 +170,19 @@ def source(
     key: str,
     *,
     ttl: Duration | Callable[[Any], Duration],
-    absent: Duration = "30s",
+    absent_ttl: Duration = "30s",
     wait: Duration = "200ms",
 ) -> Callable[[Callable[P, T]], SourceFunction[P, T]]:
     """Declare a function that loads missing keys for GET and other commands that read them.
 
     `key` is a template that names each of the function's arguments, such as "user:{id}". Arguments
     are converted according to their type annotations. Values expire after `ttl`, which can be a
-    function of the value. If the function returns None, the miss is cached for `absent`. Clients
+    function of the value. If the function returns None, the miss is cached for `absent_ttl`. Clients
     wait for up to `wait` and then receive a TRYAGAIN error, while the load continues.
     """
 
     def declare(function: Callable[P, T]) -> SourceFunction[P, T]:
-        declared = SourceFunction(function, key, ttl=ttl, absent=absent, wait=wait)
+        declared = SourceFunction(function, key, ttl=ttl, absent_ttl=absent_ttl, wait=wait)
         DECLARED_SOURCES.append(declared)
         return declared
 

@@ -41,7 +41,7 @@ def test_blocking_cache_loads_once_for_concurrent_threads(url: str) -> None:
         assert {call.result() for call in calls} == {"value 7"}
         assert value.stats.loads == 1
         wait_for(lambda: value.explain(7) == ("value 7", "local copy"))
-        assert value.many([7, 8]) == {7: "value 7", 8: "value 8"}
+        assert value.get_many([7, 8]) == {7: "value 7", 8: "value 8"}
         cache.invalidate_tag("threads")
         value.invalidate(8)
         assert value.explain(7) == ("value 7", "just loaded")
@@ -105,7 +105,7 @@ def test_blocking_cache_supports_load_many_and_write_behind(url: str) -> None:
         def save(changes: dict[int, str]) -> None:
             rows.update(changes)
 
-        assert row.many([1, 2]) == {1: "one", 2: "two"}
+        assert row.get_many([1, 2]) == {1: "one", 2: "two"}
         row.set(1, "new")
         assert (row(1), rows[1]) == ("new", "one")
         row.flush()

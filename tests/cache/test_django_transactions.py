@@ -115,9 +115,9 @@ def test_values_loaded_in_rolled_back_django_transaction_are_not_cached(shop: Sh
     with rolled_back():
         shop.model.objects.create(id=5, price=30)
         assert shop.price(5) == 30
-        assert shop.price.many([5, 6]) == {5: 30, 6: ABSENT}
+        assert shop.price.get_many([5, 6]) == {5: 30, 6: ABSENT}
     assert shop.stored(5) is None
-    assert shop.price.many([5]) == {5: ABSENT}
+    assert shop.price.get_many([5]) == {5: ABSENT}
 
 
 def test_value_loaded_in_rolled_back_django_savepoint_is_not_cached(shop: Shop) -> None:
@@ -146,7 +146,7 @@ def test_cached_function_shows_uncommitted_change_only_to_own_transaction(shop: 
         assert (shop.price(5), shop.stored(5)) == (25, 30)
     assert shop.price(5) == 25
     product.delete()
-    assert shop.price.many([5]) == {5: ABSENT}
+    assert shop.price.get_many([5]) == {5: ABSENT}
 
 
 def test_write_through_in_rolled_back_django_transaction_is_not_cached(shop: Shop) -> None:
@@ -175,7 +175,7 @@ def test_cached_values_do_not_leak_between_django_testcase_methods(shop: Shop) -
             assert shop.price(5) == 25
 
         def test_second(self) -> None:
-            assert shop.price.many([5]) == {5: ABSENT}
+            assert shop.price.get_many([5]) == {5: ABSENT}
 
     result = unittest.defaultTestLoader.loadTestsFromTestCase(Prices).run(unittest.TestResult())
     assert (result.testsRun, result.errors, result.failures) == (2, [], [])

@@ -106,7 +106,7 @@ async def test_cache_loader_is_paused_only_by_outage_errors() -> None:
             "page:{id}",
             ttl="1h",
             retry_delay="1h",
-            down_if=lambda error: isinstance(error, HttpError) and error.status == 503,
+            outage_if=lambda error: isinstance(error, HttpError) and error.status == 503,
         )
         async def page(id: int) -> int:
             if id > 100:
@@ -128,7 +128,9 @@ async def test_absent_if_error_replaces_stale_value_with_absent() -> None:
     rows = {1: 10}
     async with Cache("memory:") as cache:
 
-        @cache.of("row:{id}", ttl=0, stale="1h", soft_timeout="1m", absent="1h", absent_if=KeyError)
+        @cache.of(
+            "row:{id}", ttl=0, stale="1h", soft_timeout="1m", absent_ttl="1h", absent_if=KeyError
+        )
         async def row(id: int) -> int | Absent:
             return rows[id]
 
@@ -145,7 +147,7 @@ async def test_load_many_retries_ids_separately_unless_error_is_outage(
     calls = 0
     async with Cache("memory:") as cache:
 
-        @cache.of("row:{id}", ttl="1h", absent="1h", retry_delay="1h", absent_if=KeyError)
+        @cache.of("row:{id}", ttl="1h", absent_ttl="1h", retry_delay="1h", absent_if=KeyError)
         async def row(id: int) -> int | Absent:
             raise AssertionError("load_many serves single calls, too")
 
@@ -158,14 +160,14 @@ async def test_load_many_retries_ids_separately_unless_error_is_outage(
             return dict.fromkeys(ids, 10)
 
         if error is KeyError:
-            assert await row.many([1, 2, 3]) == {1: 10, 2: 10, 3: ABSENT}
+            assert await row.get_many([1, 2, 3]) == {1: 10, 2: 10, 3: ABSENT}
             return
         with pytest.raises(error):
-            await row.many([1, 2, 3])
+            await row.get_many([1, 2, 3])
         if error is TimeoutError:
             assert calls == 1
         else:
-            assert await row.many([1, 2]) == {1: 10, 2: 10}
+            assert await row.get_many([1, 2]) == {1: 10, 2: 10}
 
 
 def test_absent_if_rejects_list_with_type_error() -> None:

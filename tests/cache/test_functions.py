@@ -72,7 +72,7 @@ async def test_cached_function_works_on_asyncio(url: str) -> None:
             async def double(id: int) -> int:
                 return 2 * id
 
-            assert await double.many([1, 2, 3, 2]) == {1: 2, 2: 4, 3: 6}
+            assert await double.get_many([1, 2, 3, 2]) == {1: 2, 2: 4, 3: 6}
             found = []
             while "local copy" not in found:
                 found.append(source_without_age(await double.explain(1)))
@@ -243,7 +243,7 @@ async def test_failed_load_is_reraised_in_all_caches_during_retry_delay(
 
 
 async def test_failed_load_is_retried_immediately_with_zero_retry_delay(cache: Cache) -> None:
-    @cache.of("again:{id}", ttl="1m", stale="1m", retry_delay=0, absent=0)
+    @cache.of("again:{id}", ttl="1m", stale="1m", retry_delay=0, absent_ttl=0)
     async def value(id: int) -> int | Absent:
         if value.stats.loads == 1:
             raise OSError("the database is down")
@@ -351,7 +351,7 @@ async def test_load_many_loads_each_missing_id_exactly_once(cache: Cache) -> Non
         return {id: User(id) for id in ids if isinstance(id, int) and id < 4}
 
     assert await user(1) == User(1)
-    found = await user.many([1, 2, 3, 4])
+    found = await user.get_many([1, 2, 3, 4])
     assert found == {1: User(1), 2: User(2), 3: User(3), 4: ABSENT}
     assert sorted(each for ids in requested_batches for each in ids if isinstance(each, int)) == [
         1,

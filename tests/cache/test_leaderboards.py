@@ -19,7 +19,7 @@ async def test_sharded_counter_returns_sum_of_its_parts(cache: Cache) -> None:
 
 
 async def test_leaderboard_gives_equal_scores_same_rank(cache: Cache) -> None:
-    chess = cache.leaderboard("chess", every="1w")
+    chess = cache.leaderboard("chess", reset_every="1w")
     for member, score in [("ann", 5), ("bob", 3), ("cid", 3), ("dan", 1), ("eve", 0.5)]:
         await chess.set(member, score)
     assert await chess.top(3) == [

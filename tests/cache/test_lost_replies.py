@@ -52,7 +52,7 @@ class Application:
 
     def __init__(self, cache: Cache, objects: ObjectStore, name: str) -> None:
         self.cache, self.objects, self.name = cache, objects, name
-        self.counter, self.board = cache.counter(name), cache.leaderboard(name, every="999w")
+        self.counter, self.board = cache.counter(name), cache.leaderboard(name, reset_every="999w")
         self.limits = {
             each: cache.rate_limit(name + each, "10/1d", algorithm=each)
             for each in get_args(Algorithm)
@@ -134,7 +134,7 @@ OPERATIONS: dict[str, Operation] = {
     },
     "Cached.__call__": lambda app: app.row(2),
     "Cached.explain": lambda app: app.row.explain(1),
-    "Cached.many": lambda app: app.row.many([1, 2]),
+    "Cached.get_many": lambda app: app.row.get_many([1, 2]),
     "Cached.warm": lambda app: app.row.warm([2]),
     "Cached.invalidate": lambda app: app.row.invalidate(1),
     "Cached.invalidate_all": lambda app: app.row.invalidate_all(),

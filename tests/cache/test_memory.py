@@ -34,7 +34,7 @@ def test_in_memory_cache_supports_functions_tags_locks_and_rate_limits(backend: 
 
     async def main() -> None:
         async with cache:
-            assert await row.many([1, 2]) == {1: "one", 2: ABSENT}
+            assert await row.get_many([1, 2]) == {1: "one", 2: ABSENT}
             while (await row.explain(1))[1] != "local copy":
                 await anyio.lowlevel.checkpoint()
             rows[1] = "new"
@@ -104,7 +104,7 @@ async def test_cache_prefix_is_prepended_to_all_keys() -> None:
             await cache.rate_limit("calls", "1/h")()
         await cache.counter("views").add()
         await cache.leaderboard("chess").add("ann")
-        await cache.leaderboard("go", every="1w").add("ann")
+        await cache.leaderboard("go", reset_every="1w").add("ann")
         for name in ("row:1", row.key(1)):
             await row(1)
             table[len(table)] = name
@@ -144,7 +144,7 @@ async def test_invalidations_that_failed_during_outage_apply_after_reconnect(
         async def row(id: int) -> str:
             return rows[id]
 
-        assert await row.many(rows) == rows
+        assert await row.get_many(rows) == rows
         network.is_cut = True
         rows.update(dict.fromkeys(rows, "new"))
         with pytest.raises(UnavailableError):
@@ -157,7 +157,7 @@ async def test_invalidations_that_failed_during_outage_apply_after_reconnect(
         store = cache._open_cache.store
         await wait_until(lambda: reads_at_once or not store._pending_invalidations)
         # The old values would last for an hour.
-        assert await row.many(rows) == rows
+        assert await row.get_many(rows) == rows
 
 
 async def test_cached_function_set_stores_value_without_calling_loader(cache: Cache) -> None:

@@ -24,7 +24,7 @@ async def test_cache_shards_keys_across_independent_servers() -> None:
         urls = [f"redis://127.0.0.1:{server.port}" for server in servers]
         async with Cache(servers=urls, timeout="1m") as cache:
             value = cache.of("k:{id}", ttl="1h")(identity)
-            assert await value.many(range(100)) == {id: id for id in range(100)}
+            assert await value.get_many(range(100)) == {id: id for id in range(100)}
             # A lock has two keys, which must be stored on the same server.
             async with cache.lock("job"):
                 pass
@@ -40,7 +40,7 @@ async def test_cache_shards_keys_across_independent_servers() -> None:
         # The order in which servers are named does not matter.
         async with Cache(servers=dict.fromkeys(reversed(urls), 5.0), timeout="3s") as cache:
             value = cache.of("k:{id}", ttl="1h")(identity)
-            assert await value.many(range(100)) == {id: id for id in range(100)}
+            assert await value.get_many(range(100)) == {id: id for id in range(100)}
             assert (value.stats.hits, value.stats.loads) == (sum(sizes[1:]), sizes[0])
 
 

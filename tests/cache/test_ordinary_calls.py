@@ -79,7 +79,7 @@ def test_cached_function_runs_in_callers_thread_and_context(memory: Cache) -> No
 
     before = CURRENT_USER.set("ann")
     assert outer(2) == (threading.get_ident(), "ann")
-    assert inner.many([1, 2]) == dict.fromkeys([1, 2], (threading.get_ident(), "ann"))
+    assert inner.get_many([1, 2]) == dict.fromkeys([1, 2], (threading.get_ident(), "ann"))
     CURRENT_USER.reset(before)
 
 
@@ -272,7 +272,7 @@ async def warm():
 
 asyncio.new_event_loop().run_until_complete(warm())
 if not os.fork():
-    print(value.copy_of((), {}), flush=True)
+    print(value.local_copy((), {}), flush=True)
     os._exit(0)
 os.wait()
 os._exit(0)
@@ -356,7 +356,7 @@ def test_cache_connects_over_unix_socket() -> None:
 
 def test_cache_logs_unreachable_server_once(caplog: pytest.LogCaptureFixture) -> None:
     value = Cache("unix:///nonexistent/socket", timeout="50ms").of(identity)
-    assert anyio.run(value.many, [1, 2]) == {1: 1, 2: 2}
+    assert anyio.run(value.get_many, [1, 2]) == {1: 1, 2: 2}
     assert caplog.text.count("/nonexistent/socket:0 did not respond") == 1
 
 

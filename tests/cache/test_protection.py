@@ -154,7 +154,7 @@ async def test_recursive_loads_do_not_deadlock_on_max_concurrent_loads(cache: Ca
 
     # Some IDs are dependencies of others, and there are more loads than `max_concurrent_loads`
     # allows.
-    found = await path.many([*range(20, 40), *range(20)])
+    found = await path.get_many([*range(20, 40), *range(20)])
     assert found[39] == "0/1/2/4/9/19/39"
     assert peak <= 3
     # Every finished load has released its share of the concurrency limit.

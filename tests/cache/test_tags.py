@@ -48,7 +48,7 @@ async def test_tag_invalidated_between_check_and_store_discards_loaded_value(
         row = "new"
         await cache.invalidate_tag("all")
         nursery.start_soon(fill_when_joined)
-        assert await value.many([1, 2]) == {1: "new", 2: "new"}
+        assert await value.get_many([1, 2]) == {1: "new", 2: "new"}
         assert await value(1) == "new"
 
 

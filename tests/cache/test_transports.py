@@ -184,7 +184,7 @@ def test_cached_function_bypasses_cache_if_connections_are_reset(
     async def run() -> None:
         value = cache.of("value:{id}", ttl="1m")(identity)
         async with cache:
-            assert list((await value.many(range(20))).values()) == list(range(20))
+            assert list((await value.get_many(range(20))).values()) == list(range(20))
 
     if backend != "threads":
         anyio.run(run, backend=backend)
@@ -195,4 +195,4 @@ def test_cached_function_bypasses_cache_if_connections_are_reset(
         def value(id: int) -> int:
             return id
 
-        assert list(value.many(range(20)).values()) == list(range(20))
+        assert list(value.get_many(range(20)).values()) == list(range(20))

@@ -199,7 +199,7 @@ async def test_async_methods_can_be_cached(cache: Cache) -> None:
     assert (await bob.shared.explain(1))[1] == (await bob.own.explain(1))[1] == "local copy"
     await ann.shared.invalidate(1)
     await bob.shared.set(2, "set")
-    assert await bob.shared.many([1, 2]) == {1: "bob 1", 2: "set"}
+    assert await bob.shared.get_many([1, 2]) == {1: "bob 1", 2: "set"}
     ann.tenant = "bob"
     assert await ann.own(1) == await Shop.own(ann, 1) == "bob 1"
     assert list(inspect.signature(ann.own).parameters) == ["id"]

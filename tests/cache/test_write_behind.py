@@ -84,7 +84,7 @@ async def test_write_through_during_load_discards_loaded_value(url: str) -> None
 async def test_write_behind_coalesces_changes_into_one_batch_on_flush(
     url: str, cache: Cache
 ) -> None:
-    table = FakeTable(cache, "behind", behind="1h", batch=500)
+    table = FakeTable(cache, "behind", behind="1h", batch_size=500)
     assert await table.row(1) == "old"
     for number in range(3):
         for id in range(1, 6):
@@ -94,7 +94,7 @@ async def test_write_behind_coalesces_changes_into_one_batch_on_flush(
     assert table.batches == []
     async with Cache(url, timeout="1m") as other:
         theirs = FakeTable(other, "behind", behind="1h")
-        assert await theirs.row.many([1, 5]) == {1: "2", 5: ABSENT}
+        assert await theirs.row.get_many([1, 5]) == {1: "2", 5: ABSENT}
         await theirs.row.flush()
     assert theirs.batches == [{1: "2", 2: "2", 3: "2", 4: "2", 5: None}]
     await table.row.flush()
@@ -118,7 +118,7 @@ async def test_write_behind_treats_none_as_ordinary_value(cache: Cache) -> None:
 
 async def test_closing_cache_flushes_pending_write_behind_changes(url: str) -> None:
     async with Cache(url, timeout="1m") as cache:
-        table = FakeTable(cache, "left", behind="1h", batch=3)
+        table = FakeTable(cache, "left", behind="1h", batch_size=3)
         for id in range(1, 6):
             await table.row.set(id, "new")
             await table.row.set(id, "newer")
@@ -136,7 +136,7 @@ async def test_write_behind_flushes_automatically_after_delay(cache: Cache) -> N
 async def test_write_behind_keeps_rejected_change_queued_without_blocking_others(
     cache: Cache,
 ) -> None:
-    table = FakeTable(cache, "bad", behind="1h", batch=100)
+    table = FakeTable(cache, "bad", behind="1h", batch_size=100)
     table.rejected_ids.add(7)
     for id in range(20):
         await table.row.set(id, "new")

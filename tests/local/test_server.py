@@ -116,7 +116,7 @@ def test_embedded_server_ignores_source_functions_declared_by_host_program(
     def load(id: int) -> str:
         return "Ann"
 
-    declared = [SourceFunction(load, "user:{id}", ttl=1, absent=1, wait=1)]
+    declared = [SourceFunction(load, "user:{id}", ttl=1, absent_ttl=1, wait=1)]
     for module in ("server", "extensions.source_process"):
         monkeypatch.setattr(f"clustrio.node.runtime.{module}.DECLARED_SOURCES", declared)
     with Server() as server:

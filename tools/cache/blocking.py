@@ -289,7 +289,7 @@ class BlockingCached(Generic[P, R]):
 
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Return the cached value for these arguments, loading it if necessary."""
-        if (copy := self._cached.copy_of(args, kwargs)) is not None and not (
+        if (copy := self._cached.local_copy(args, kwargs)) is not None and not (
             self._tracks_changes and self._is_changed_in_transaction(args, kwargs)
         ):
             value: R = copy.value
@@ -301,7 +301,7 @@ class BlockingCached(Generic[P, R]):
         if self._is_changed_in_transaction(args, kwargs):
             found = self._loop.call_in_transaction(cached._load_without_cache, args, kwargs)
             return LookupResult(found.value, "loaded in a transaction")
-        if (copy := cached.copy_of(args, kwargs)) is not None:
+        if (copy := cached.local_copy(args, kwargs)) is not None:
             return LookupResult(copy.value, "local copy", is_hit=True)
         if (start_span := span_starter()) is None:
             return self._loop.call_in_transaction(cached._get_or_load, args, kwargs)
@@ -337,12 +337,12 @@ class BlockingCached(Generic[P, R]):
         found = self._get_or_load(args, kwargs)
         return cast("R", found.value), found.how
 
-    def many(self, keys: Iterable[object]) -> dict[object, R]:
+    def get_many(self, keys: Iterable[object]) -> dict[object, R]:
         """Return a dict of the values for several arguments of a one-argument function."""
         requested = list(dict.fromkeys(keys))
         unchanged = [key for key in requested if not self._is_changed_in_transaction((key,), {})]
         if self._cached._loader.load_many is not None:
-            found = self._loop.call_in_transaction(self._cached.many, unchanged)
+            found = self._loop.call_in_transaction(self._cached.get_many, unchanged)
         else:
             # One thread can only run one loader at a time, and a loader may need a later key.
             hits = self._loop.call(map_concurrently, unchanged, self._cached._get_if_cached)
@@ -354,7 +354,7 @@ class BlockingCached(Generic[P, R]):
         """Warm the cache by loading any missing values, `batch_size` at a time."""
         waiting = iter(dict.fromkeys(keys))
         while batch := list(islice(waiting, batch_size)):
-            self.many(batch)
+            self.get_many(batch)
 
     def key(self, *args: P.args, **kwargs: P.kwargs) -> str:
         """Return the cache key for these arguments."""

@@ -366,12 +366,14 @@ class Cache:
         """
         return Counter(self._open_cache, name, parts)
 
-    def leaderboard(self, name: str, *, every: Duration | None = None) -> Leaderboard:
+    def leaderboard(self, name: str, *, reset_every: Duration | None = None) -> Leaderboard:
         """Return a leaderboard: `await chess.add("ann", 3)`, `await chess.top(10)`.
 
-        every: start a new leaderboard each period, such as "1d" or "1w" (on Mondays, UTC).
+        reset_every: start a new leaderboard each period, such as "1d" or "1w" (on Mondays, UTC).
         """
-        return Leaderboard(self._open_cache, name, None if every is None else duration_to_ms(every))
+        return Leaderboard(
+            self._open_cache, name, None if reset_every is None else duration_to_ms(reset_every)
+        )
 
     def rate_limit(
         self, name: str, rate: str, *, algorithm: Algorithm = "smooth", burst: int | None = None

@@ -162,7 +162,7 @@ class Cached(Generic[P, R]):
 
         Treat the value as read-only, since other callers may receive the same object.
         """
-        copy = self.copy_of(args, kwargs)
+        copy = self.local_copy(args, kwargs)
         if copy is not None:
             # An annotation is free, whereas `cast` would add a tenth to the cost of this path.
             value: R = copy.value
@@ -174,13 +174,13 @@ class Cached(Generic[P, R]):
 
     async def explain(self, *args: P.args, **kwargs: P.kwargs) -> tuple[R, str]:
         """Return the value and its origin, such as "stale, 12 s old, refresh in progress"."""
-        copy = self.copy_of(args, kwargs)
+        copy = self.local_copy(args, kwargs)
         if copy is not None:
             return cast("R", copy.value), "local copy"
         found = await self._get_or_load(args, kwargs)
         return cast("R", found.value), found.how
 
-    async def many(self, keys: Iterable[object]) -> dict[object, R]:
+    async def get_many(self, keys: Iterable[object]) -> dict[object, R]:
         """Return a dict of the values for several arguments of a one-argument function."""
         find = cast("Callable[[object], Awaitable[R]]", self)
         batches = self._loader.batches
@@ -192,7 +192,7 @@ class Cached(Generic[P, R]):
         """Warm the cache by loading any missing values, `batch_size` at a time."""
         waiting = iter(dict.fromkeys(keys))
         while batch := list(islice(waiting, batch_size)):
-            await self.many(batch)
+            await self.get_many(batch)
 
     async def invalidate(self, *args: P.args, **kwargs: P.kwargs) -> None:
         """Invalidate the value in all processes. Call this after committing the change.
@@ -264,7 +264,7 @@ class Cached(Generic[P, R]):
         self,
         *,
         behind: Duration | None = None,
-        batch: int = 500,
+        batch_size: int = 500,
         max_pending: int = 1_000_000,
         replicas: int | None = None,
     ) -> Callable[[W], W]:
@@ -274,7 +274,7 @@ class Cached(Generic[P, R]):
 
         behind: enable write-behind, which writes changes in batches after this delay. By
             default, `set` waits for the database (write-through).
-        batch: the maximum number of changes passed to the function in one call.
+        batch_size: the maximum number of changes passed to the function in one call.
         max_pending: the maximum number of pending changes. Beyond that, `set` raises
             QueueFullError.
         replicas: the number of replicas that must acknowledge a change before `set` returns.
@@ -291,7 +291,7 @@ class Cached(Generic[P, R]):
                     name=self._template.plain,
                     write=function,
                     delay_ms=duration_to_ms(behind),
-                    batch=batch,
+                    batch=batch_size,
                     limit=max_pending,
                     replicas=self._open_cache.options.writes - 1 if replicas is None else replicas,
                     decode_id=msgspec.msgpack.Decoder(id_type).decode,
@@ -343,7 +343,9 @@ class Cached(Generic[P, R]):
 
     # --- read path --------------------------------------------------------------------------------
 
-    def copy_of(self, args: tuple[object, ...], kwargs: Mapping[str, object]) -> LocalCopy | None:
+    def local_copy(
+        self, args: tuple[object, ...], kwargs: Mapping[str, object]
+    ) -> LocalCopy | None:
         """Return the local copy if there is a valid one. Safe to call from any thread."""
         if self._local_copies is None or kwargs or not self._shared.is_enabled:
             return None
@@ -381,7 +383,7 @@ class Cached(Generic[P, R]):
         return Call(key, args, kwargs, values)
 
     def _record_shared_result(self) -> None:
-        self.stats.shared += 1
+        self.stats.coalesced += 1
 
     async def _get_or_load(
         self, args: tuple[object, ...], kwargs: Mapping[str, object]
@@ -432,7 +434,7 @@ class Cached(Generic[P, R]):
     async def _get_if_cached(self, argument: object) -> LookupResult | None:
         """Return the value for a one-argument call if it doesn't have to be loaded."""
         call = self._make_call((argument,), {})
-        if (copy := self.copy_of((argument,), {})) is not None:
+        if (copy := self.local_copy((argument,), {})) is not None:
             return LookupResult(copy.value, "local copy", is_hit=True)
         if self._shared.is_enabled and self._local_copies is None:
             with suppress(UnavailableError):

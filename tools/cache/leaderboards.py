@@ -20,27 +20,27 @@ _FIRST_MONDAY_MS: Final = 4 * 86_400_000
 class Counter:
     """A distributed counter, as returned by `cache.counter("views", parts=16)`."""
 
-    opened: OpenCache
+    _open_cache: OpenCache
     name: str
     parts: int
 
     async def add(self, item: object = "", count: int = 1) -> None:
         """Add `count` to an item's counter."""
         key = self._key(item, random.randrange(self.parts))
-        await self.opened.store.call(key, AtMostOnce(["INCRBY", key, count]))
+        await self._open_cache.store.call(key, AtMostOnce(["INCRBY", key, count]))
 
     async def get(self, item: object = "") -> int:
         """Return an item's count, summed over all parts."""
 
         async def ask(part: int) -> int:
             key = self._key(item, part)
-            reply = await self.opened.store.call(key, ["GET", key])
+            reply = await self._open_cache.store.call(key, ["GET", key])
             return int(reply) if isinstance(reply, bytes) else 0
 
         return sum((await map_concurrently(range(self.parts), ask)).values())
 
     def _key(self, item: object, part: int) -> bytes:
-        return self.opened.options.key(f"counter:{self.name}:{part}:{item}")
+        return self._open_cache.options.key(f"counter:{self.name}:{part}:{item}")
 
 
 @frozen
@@ -54,9 +54,9 @@ class LeaderboardEntry:
 
 @frozen
 class Leaderboard:
-    """A leaderboard, as returned by `cache.leaderboard("chess", every="1w")`."""
+    """A leaderboard, as returned by `cache.leaderboard("chess", reset_every="1w")`."""
 
-    opened: OpenCache
+    _open_cache: OpenCache
     name: str
     period_ms: int | None
 
@@ -114,12 +114,12 @@ class Leaderboard:
             await self._call(["PEXPIRE", command[1], 2 * self.period_ms])
 
     async def _call(self, command: Command) -> Reply:
-        return await self.opened.store.call(self._key(), command)
+        return await self._open_cache.store.call(self._key(), command)
 
     def _key(self) -> bytes:
         if self.period_ms is None:
-            return self.opened.options.key(f"board:{self.name}")
+            return self._open_cache.options.key(f"board:{self.name}")
         if not self.period_ms:
             raise CacheError("the period of a leaderboard (`every`) must be greater than 0")
         number = (round(time.time() * 1000) - _FIRST_MONDAY_MS) // self.period_ms
-        return self.opened.options.key(f"board:{self.name}:{number}")
+        return self._open_cache.options.key(f"board:{self.name}:{number}")

@@ -15,7 +15,7 @@ T = TypeVar("T")
 _METRICS: Final = (
     ("local_hits", "local_hits_total", "Calls served from the in-process cache"),
     ("hits", "hits_total", "Calls served from the cache servers"),
-    ("shared", "shared_total", "Calls coalesced with a concurrent call for the same key"),
+    ("coalesced", "coalesced_total", "Calls coalesced with a concurrent call for the same key"),
     (
         "stale_hits",
         "stale_hits_total",
@@ -32,7 +32,7 @@ _METRICS: Final = (
 class Tuning(TypedDict, total=False):
     """The keyword arguments of `Cache.of` that most functions don't need.
 
-    absent: how long to cache `ABSENT` results (negative caching). Defaults to 30 s.
+    absent_ttl: how long to cache `ABSENT` results (negative caching). Defaults to 30 s.
     encode: a function that converts a custom type to bytes or built-in types.
     decode: the inverse of `encode`.
     compress_min_bytes: compress values of at least this many bytes.
@@ -48,10 +48,10 @@ class Tuning(TypedDict, total=False):
     max_concurrent_loads: the maximum number of concurrent loads in this process. Defaults to 100.
     failure_threshold: after this many consecutive outages (10), the loader is only called once per
         `retry_delay`.
-    down_if: exceptions to treat as outages, in addition to timeouts and connection errors.
+    outage_if: exceptions to treat as outages, in addition to timeouts and connection errors.
     """
 
-    absent: Duration
+    absent_ttl: Duration
     encode: Callable[[Any], Any] | None
     decode: Callable[[Any], Any] | None
     compress_min_bytes: int | None
@@ -63,7 +63,7 @@ class Tuning(TypedDict, total=False):
     early_refresh: float
     max_concurrent_loads: int
     failure_threshold: int
-    down_if: ExceptionFilter
+    outage_if: ExceptionFilter
 
 
 @frozen
@@ -106,7 +106,7 @@ def make_policy(
     return CachePolicy(
         ttl_ms=ttl_function(require_ttl(ttl)),
         stale_ms=duration_to_ms(stale),
-        absent_ttl_ms=duration_to_ms(tuning.get("absent", "30s")),
+        absent_ttl_ms=duration_to_ms(tuning.get("absent_ttl", "30s")),
         soft_timeout_ms=duration_to_ms(tuning.get("soft_timeout", "100ms")),
         hard_timeout_ms=duration_to_ms(tuning.get("hard_timeout", "30s")),
         retry_delay_ms=duration_to_ms(tuning.get("retry_delay", "1s")),
@@ -114,7 +114,7 @@ def make_policy(
         loads=tuning.get("max_concurrent_loads", 100),
         failures=tuning.get("failure_threshold", 10),
         is_absent=exception_matcher("absent_if", absent_if),
-        is_down=with_builtin_outages(exception_matcher("down_if", tuning.get("down_if", ()))),
+        is_down=with_builtin_outages(exception_matcher("outage_if", tuning.get("outage_if", ()))),
         compress=tuning.get("compress_min_bytes"),
         copies_only_hot_keys=copies_only_hot,
     )
@@ -137,7 +137,7 @@ class Stats:
     local_hits: int = 0
     hits: int = 0
     #: Calls coalesced with a concurrent call for the same key.
-    shared: int = 0
+    coalesced: int = 0
     stale_hits: int = 0
     #: The age of the oldest stale value that was returned.
     oldest_stale_s: float = 0.0

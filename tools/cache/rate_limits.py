@@ -139,20 +139,20 @@ class RateLimit:
         if self._use_throttle_command:
             try:
                 return parse_rate_limit_reply(
-                    await self._open_cache.store.call(key, self.native(key, cost))
+                    await self._open_cache.store.call(key, self.throttle_command(key, cost))
                 )
             except UnsupportedError:
                 self._use_throttle_command = False
         return parse_rate_limit_reply(
-            await self._open_cache.store.call(key, self.script(key, cost))
+            await self._open_cache.store.call(key, self.script_command(key, cost))
         )
 
-    def native(self, key: bytes, cost: int) -> Command:
+    def throttle_command(self, key: bytes, cost: int) -> Command:
         """Return the THROTTLE command, for Clustrio."""
         args: list[str | int] = ["BURST", self._burst, "COST", cost, self._algorithm]
         return AtMostOnce(["THROTTLE", key, self._count, self._period_ms, *args])
 
-    def script(self, key: bytes, cost: int) -> Command:
+    def script_command(self, key: bytes, cost: int) -> Command:
         """Return the equivalent EVAL command, for other servers."""
         arguments = self._count, self._period_ms * 1000, cost, self._burst
         return AtMostOnce(["EVAL", RATE_LIMIT_SCRIPTS[self._algorithm], 1, key, *arguments])

@@ -114,7 +114,7 @@ class Array(Value, name="red-array", shown_as=("array", "sliced-array")):
     @classmethod
     def load(cls, parts: SavedParts, version: int) -> "Array":
         self = cls()
-        self.cursor = parts.word()
+        self.cursor = parts.uint64()
         if version:
             raise ValueError("unsupported encoding version")
         while page := [*islice(parts, 2 * PAGE_MAX_ELEMENTS)]:

@@ -11,7 +11,7 @@ from ....extension import (
     budget,
     command,
     parse_integer,
-    protocol,
+    resp_version,
     wrong_arity,
 )
 from .elements import MAX_ARRAY_LENGTH, PAGE_MAX_ELEMENTS, Array, parse_index
@@ -44,9 +44,9 @@ def get(found: Array | None, word: bytes) -> bytes | None:
 
 
 @command("ARMGET key index:integer...", "readonly fast", complexity="O(N), N indexes")
-def get_many(found: Array | None, *words: bytes) -> list[bytes | None]:
+def get_many(found: Array | None, *args: bytes) -> list[bytes | None]:
     """Returns the values at multiple indexes."""
-    return [*map((found or Array()).get, map(parse_index, words))]
+    return [*map((found or Array()).get, map(parse_index, args))]
 
 
 @command("ARGETRANGE key start:integer end:integer", "readonly", complexity="O(N), N indexes")
@@ -56,7 +56,7 @@ def get_range(key: Key[Array], start_word: bytes, end_word: bytes) -> RawReply:
     elements, count = elements_in_range(key, start, end), abs(end - start) + 1
     if count > _RANGE_MAX:
         raise Error(f"range exceeds maximum of {_RANGE_MAX} items")
-    null = b"$-1\r\n" if protocol() == 2 else b"_\r\n"
+    null = b"$-1\r\n" if resp_version() == 2 else b"_\r\n"
     budget().check(count * len(null))
     parts, done = [b"*%d\r\n" % count], 0
     for index, text in elements:

@@ -58,10 +58,10 @@ def _reduce_or_none(function: Callable[[Any, Any], Any], numbers: Iterator[Any])
     complexity="O(N), N elements in the range",
     arity=-5,
 )
-def aggregate(key: Key[Array], start: bytes, end: bytes, *words: bytes) -> Any:
+def aggregate(key: Key[Array], start: bytes, end: bytes, *args: bytes) -> Any:
     """Aggregates the numbers in a range, or counts its elements."""
     ends = parse_index(start), parse_index(end)
-    name, rest = words[0].upper(), words[1:]
+    name, rest = args[0].upper(), args[1:]
     if name not in (*_NUMERIC_OPERATIONS, *_BITWISE_OPERATIONS, b"MATCH", b"USED"):
         raise Error("unknown operation")
     if name == b"MATCH" and len(rest) != 1:
@@ -217,12 +217,12 @@ class _GrepQuery:
     complexity="O(N * P), N elements in the range and P predicates",
     arity=-6,
 )
-def search(key: Key[Array], start: bytes, end: bytes, *words: bytes) -> list[Any]:
+def search(key: Key[Array], start: bytes, end: bytes, *args: bytes) -> list[Any]:
     """Returns the indexes in a range whose values match strings or patterns."""
     bounds = [
         None if word == b"+" else 0 if word == b"-" else parse_index(word) for word in (start, end)
     ]
-    query, found = _GrepQuery(words), key.value
+    query, found = _GrepQuery(args), key.value
     if found is None:
         return []
     ends = [found.length - 1 if bound is None else bound for bound in bounds]

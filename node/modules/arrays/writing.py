@@ -20,19 +20,19 @@ def set_consecutive(key: Key[Array], index: bytes, *texts: bytes) -> int:
     "write denyoom fast",
     complexity="O(N), N values",
 )
-def set_many(key: Key[Array], *words: bytes) -> int:
+def set_many(key: Key[Array], *args: bytes) -> int:
     """Stores values at multiple indexes and returns how many of them were empty."""
-    if len(words) % 2:
+    if len(args) % 2:
         raise wrong_arity("armset")
-    indexes = [*map(parse_index, words[::2])]
+    indexes = [*map(parse_index, args[::2])]
     found = key.value_or_new()
-    return sum(found.put(index, [text]) for index, text in zip(indexes, words[1::2], strict=True))
+    return sum(found.put(index, [text]) for index, text in zip(indexes, args[1::2], strict=True))
 
 
 @command("ARDEL key index:integer...", "write fast", complexity="O(N), N indexes")
-def delete(key: Key[Array], *words: bytes) -> int:
+def delete(key: Key[Array], *args: bytes) -> int:
     """Deletes the elements at the given indexes and returns the number deleted."""
-    return _delete(key, [(index, index) for index in map(parse_index, words)])
+    return _delete(key, [(index, index) for index in map(parse_index, args)])
 
 
 @command(
@@ -40,11 +40,11 @@ def delete(key: Key[Array], *words: bytes) -> int:
     "write",
     complexity="O(N), N elements that are deleted",
 )
-def delete_ranges(key: Key[Array], *words: bytes) -> int:
+def delete_ranges(key: Key[Array], *args: bytes) -> int:
     """Deletes the elements in the given ranges and returns the number deleted."""
-    if len(words) % 2:
+    if len(args) % 2:
         raise wrong_arity("ardelrange")
-    indexes = [*map(parse_index, words)]
+    indexes = [*map(parse_index, args)]
     return _delete(key, zip(indexes[::2], indexes[1::2], strict=True))
 
 
@@ -54,7 +54,7 @@ def _delete(key: Key[Array], ranges: Iterable[tuple[int, int]]) -> int:
         return unchanged(0)
     count = sum(found.replace(min(ends), max(ends)) for ends in ranges)
     if not found.count:
-        key.delete_emptied()
+        key.delete_after_last_element()
     return count or unchanged(0)
 
 

@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from typing import Any, Final, Self
 from weakref import ref
 
-from ....extension import Error, SavedParts, budget, cache_limit, scratch
+from ....extension import Error, SavedParts, budget, scratch, scratch_limit_bytes
 from ....extension.unstable import PackedValue
 from .serialization import DOCUMENT_DEPTH_MAX, parse, serialize
 
@@ -70,7 +70,7 @@ class Document(PackedValue, name="ReJSON-RL", version=3):
         if self._estimated_length >= LARGE_DOCUMENT_BYTES:
             self._parsed_size_ratio, limit_bytes = (
                 _estimate_parsed_size_ratio(self.text),
-                cache_limit(),
+                scratch_limit_bytes(),
             )
             if self._parsed_size_ratio * self._estimated_length <= limit_bytes:
                 self._parsed_value = value

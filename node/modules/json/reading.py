@@ -8,7 +8,7 @@ from collections.abc import Callable, Sequence
 from sys import maxsize
 from typing import Any, Final
 
-from ....extension import Error, Key, Status, budget, command, protocol
+from ....extension import Error, Key, Status, budget, command, resp_version
 from .conditions import json_equal
 from .documents import Document, parse_argument
 from .paths import PARSED_SIZE_FACTOR, Path, parse_path_argument, serialize_matches
@@ -49,12 +49,12 @@ def first_match(found: Sequence[Any]) -> Any:
     "[FORMAT format:oneof(STRING|EXPAND1|EXPAND)] [path...]",
     "readonly",
 )
-def json_get(document: Document | None, *words: bytes) -> Any:
+def json_get(document: Document | None, *args: bytes) -> Any:
     """Return values as JSON."""
     layout = {b"INDENT": b"", b"NEWLINE": b"", b"SPACE": b""}
     output_format = b"STRING"
     paths: list[Path] = []
-    rest = iter(words)
+    rest = iter(args)
     for arg in rest:
         option = arg.upper()
         if option in layout or option == b"FORMAT":
@@ -141,7 +141,7 @@ def _indent_json(text: bytes, indent: bytes, newline: bytes, space: bytes) -> by
 
 def parse_reply_format(arg: bytes, default_format: bytes) -> bytes:
     """Parse the FORMAT option, which must be `text` or one of the RESP3 formats."""
-    if protocol() < 3:
+    if resp_version() < 3:
         raise Error("FORMAT argument is not supported on RESP2")
     if arg.upper() not in (default_format, b"EXPAND1", b"EXPAND"):
         raise Error("wrong reply format")
@@ -236,7 +236,7 @@ def json_type(document: Document | None, path: bytes = b".") -> Any:
         reply = [_TYPE_NAMES[type(value)] for value in parsed.values(document.read())]
         if parsed.is_legacy:
             reply = reply[0] if reply else None
-    return [reply] if protocol() == 3 else reply
+    return [reply] if resp_version() == 3 else reply
 
 
 def wrong_type_error(expected: str) -> Error:

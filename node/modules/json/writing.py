@@ -22,7 +22,7 @@ from ....extension import (
     budget,
     command,
     parse_integer,
-    protocol,
+    resp_version,
     unchanged,
 )
 from .documents import Document, parse_argument
@@ -353,7 +353,7 @@ def _apply_arithmetic(
             raise Error("result is not a number")
         return result
 
-    if protocol() == 3:
+    if resp_version() == 3:
         return _replace_matches(
             document, evolve(parsed, is_legacy=False), _NUMBER_TYPES, "a number", change
         )
@@ -399,16 +399,16 @@ def json_toggle(document: Document | None, path: bytes) -> Any:
 
 
 @command("JSON.STRAPPEND key [path] value", "write denyoom")
-def json_strappend(document: Document | None, *words: bytes) -> Any:
+def json_strappend(document: Document | None, *args: bytes) -> Any:
     """Append to strings and return their lengths in bytes."""
-    if len(words) > 2:
+    if len(args) > 2:
         raise Error(SYNTAX_ERROR)
-    parsed = parse_path_argument(words[0] if len(words) == 2 else b".")
-    addition = parse_argument(words[-1])
+    parsed = parse_path_argument(args[0] if len(args) == 2 else b".")
+    addition = parse_argument(args[-1])
     if type(addition) is not str:
         raise wrong_type_error("string")
     return _replace_matches(
-        *(document, parsed, (str,), "a string", lambda text: text + addition, len(words[-1])),
+        *(document, parsed, (str,), "a string", lambda text: text + addition, len(args[-1])),
         reply=lambda text: len(text.encode()),
     )
 
@@ -472,15 +472,15 @@ def json_arrinsert(document: Document | None, path: bytes, index: int, *values: 
 
 
 @command("JSON.ARRPOP key [FORMAT format:oneof(STRINGS|EXPAND1|EXPAND)] [path] [index]", "write")
-def json_arrpop(document: Document | None, *words: bytes) -> Any:
+def json_arrpop(document: Document | None, *args: bytes) -> Any:
     """Remove elements from arrays; return them."""
     output_format = b"STRINGS"
-    if len(words) > 1 and words[0].upper() == b"FORMAT":
-        output_format, words = parse_reply_format(words[1], output_format), words[2:]
-    path = words[0] if words else b"."
+    if len(args) > 1 and args[0].upper() == b"FORMAT":
+        output_format, args = parse_reply_format(args[1], output_format), args[2:]
+    path = args[0] if args else b"."
     if output_format != b"STRINGS" and parse_path_argument(path).is_legacy:
         raise Error("Legacy paths are supported only with FORMAT STRINGS")
-    index = parse_integer(words[1]) if len(words) > 1 else -1
+    index = parse_integer(args[1]) if len(args) > 1 else -1
     if index is None:
         raise Error("value is not an integer or out of range")
     has_popped = False

@@ -144,8 +144,8 @@ def aggregate_reply(
     "[SORTBY count:integer property...] [LIMIT (offset:integer num:integer)] [WITHCURSOR]",
     "readonly",
 )
-def ft_aggregate(name: bytes, *words: bytes):  # type: ignore[no-untyped-def]
+def ft_aggregate(name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     """Group, sort and transform the fields of matching documents."""
-    plan = parse_aggregate_request(words)
-    shard_results, warnings = yield from search_all_shards(b"AGGREGATE", name, *words)
+    plan = parse_aggregate_request(args)
+    shard_results, warnings = yield from search_all_shards(b"AGGREGATE", name, *args)
     return (yield from aggregate_reply(name, plan, shard_results, warnings))

@@ -12,7 +12,7 @@ from math import isnan
 from typing import Any, Final, Protocol
 
 from ....extension import budget, parse_float, pause
-from ....extension.unstable import updating
+from ....extension.unstable import index_update_budget
 from .geo import GeoPosition, read_position
 from .pacing import Suspendable, run_in_batches
 from .schema import Field, Schema
@@ -192,7 +192,7 @@ class TextColumn:
     def _count_postings(self, word: str, limit: int) -> None:
         doc_ids, counts = self.postings[word], self._term_frequencies.setdefault(word, Counter())
         before, batch = len(counts), doc_ids[-limit:]
-        with updating(budget()):
+        with index_update_budget(budget()):
             del doc_ids[-limit:]
             counts.update(
                 filter(self._words_by_doc.__contains__, batch)
@@ -214,7 +214,7 @@ class TextColumn:
         return [*self._words_by_stem.get(stem_of(word), ())]
 
     def _group_by_stem(self, words: Sequence[str]) -> None:
-        with updating(budget()):
+        with index_update_budget(budget()):
             for word in words:
                 if _remove_from_group(self._unstemmed_words, word[:1], word):
                     self._words_by_stem.setdefault(stem_of(word), set()).add(word)

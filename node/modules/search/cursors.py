@@ -11,9 +11,9 @@ from ....extension import (
     check_memory,
     command,
     config_get,
-    now,
-    protocol,
-    random,
+    now_ms,
+    random_generator,
+    resp_version,
     scratch,
     update_memory_usage,
 )
@@ -68,7 +68,7 @@ class Cursor:
 
 def rows_reply(total: int, rows: list[FormattedRow], warnings: list[str]) -> Any:
     """Format aggregation rows for the client's protocol version."""
-    if protocol() > 2:
+    if resp_version() > 2:
         return resp3_results_reply(
             total, [{"extra_attributes": row, "values": []} for row in rows], warnings
         )
@@ -92,7 +92,7 @@ class Cursors(dict[int, Cursor]):
 def active_cursors() -> Cursors:
     """Return the unexpired cursors of the client's database."""
     cursors: Cursors = scratch().setdefault(_SCRATCH_KEY, Cursors())
-    cursors.expire(now())
+    cursors.expire(now_ms())
     return cursors
 
 
@@ -131,12 +131,12 @@ def first_page(cursor: Cursor) -> list[Any]:
             raise Error(f"the rows of all cursors would take more than {limit_bytes} bytes")
         check_memory(cursor.size_bytes)
     # 52 random bits are unguessable, but still fit in a JavaScript number.
-    return _next_page(random().getrandbits(52) + 1, cursor, cursor.options.count)
+    return _next_page(random_generator().getrandbits(52) + 1, cursor, cursor.options.count)
 
 
 def _next_page(cursor_id: int, cursor: Cursor, count: int) -> list[Any]:
     rows = [cursor.rows.popleft() for _ in range(min(count, len(cursor.rows)))]
-    cursor.last_used_ms = now()
+    cursor.last_used_ms = now_ms()
     cursors = active_cursors()
     cursors[cursor_id] = cursor
     if not cursor.rows:

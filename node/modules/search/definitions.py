@@ -18,7 +18,7 @@ from ....extension import (
     is_clustered,
     metadata,
     parse_integer,
-    protocol,
+    resp_version,
     run_in_thread,
     scratch,
     set_metadata,
@@ -135,13 +135,13 @@ def _create_local_index(args: Sequence[bytes]) -> Suspendable[bool]:
     "SCHEMA (field type:string)...",
     "write denyoom -@write",
 )
-def ft_create(name: bytes, *words: bytes):  # type: ignore[no-untyped-def]
+def ft_create(name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     """Create an index of hashes or JSON documents."""
-    check_permissions(parse_schema(words).prefixes)
+    check_permissions(parse_schema(args).prefixes)
     yield from authorize(
         ShardBroadcaster(), name
     )  # The index would shadow an alias with this name.
-    if not (yield from broadcast_change(b"CREATE", new_identity(), name, *words)):
+    if not (yield from broadcast_change(b"CREATE", new_identity(), name, *args)):
         raise Error("Index already exists", "")
     yield from _index_existing_keys(name)
     return OK
@@ -225,9 +225,9 @@ def _alter_local_index(args: Sequence[bytes]) -> Suspendable[bool]:
 @command(
     "FT.ALTER index [SKIPINITIALSCAN] SCHEMA ADD (field type:string)...", "write denyoom -@write"
 )
-def ft_alter(name: bytes, *words: bytes):  # type: ignore[no-untyped-def]
+def ft_alter(name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     """Add fields to an index."""
-    reader = ArgReader(words)
+    reader = ArgReader(args)
     reader.accept(b"SKIPINITIALSCAN")  # Ignored: all keys are reindexed, including the new fields.
     if not (reader.accept(b"SCHEMA") and reader.accept(b"ADD")):
         raise Error("ALTER must be followed by SCHEMA ADD", "")
@@ -319,7 +319,7 @@ CHANGE_HANDLERS.update(
 def ft_list():  # type: ignore[no-untyped-def]
     """Return the names of all indexes."""
     found = yield from all_index_names()
-    return found if protocol() < 3 else SetReply(found)
+    return found if resp_version() < 3 else SetReply(found)
 
 
 def _collect_shard_stats(index: Index, args: Sequence[bytes]) -> Suspendable[list[Any]]:
@@ -329,7 +329,7 @@ def _collect_shard_stats(index: Index, args: Sequence[bytes]) -> Suspendable[lis
     texts = [each for each in columns if isinstance(each, TextColumn | TagColumn)]
     vectors = sum(each.estimate_bytes() for each in columns if isinstance(each, VectorColumn))
     stats = {
-        **index.figures(),
+        **index.stats(),
         **cursor_stats(index.name),
         "last": index.last_doc_id,
         "terms": sum(len(each.postings) for each in texts),
@@ -475,7 +475,7 @@ def _describe_field(field: Field) -> Any:
         elif field.vector.algorithm == b"SVS-VAMANA":
             pairs |= _vamana_parameters(field.vector.tuning_parameters)
     flags = [Status(flag) for flag, has in _field_flags(field).items() if has]
-    if protocol() < 3:
+    if resp_version() < 3:
         return [item for name, value in pairs.items() for item in (Status(name), value)] + flags
     return {**_with_status_keys(pairs), Status(b"flags"): flags}
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable, Sequence, Set
 from typing import Any, Final
 
-from ....extension import budget, is_clustered, timer
+from ....extension import budget, is_clustered, monotonic_ns
 from .index import Index
 from .pacing import Suspendable, run_in_batches
 from .query_nodes import Intersection, MatchAll, QueryNode, SearchContext
@@ -69,7 +69,7 @@ class QueryExecution:
         `on_batch` is called with all of them in batches. It may also receive documents that have
         since been removed.
         """
-        search, index, started_ns = self.search, self.index, timer()
+        search, index, started_ns = self.search, self.index, monotonic_ns()
         seen: set[int] = set()
 
         def visit(doc_ids: Iterable[int]) -> None:
@@ -84,7 +84,7 @@ class QueryExecution:
             found = self.root.match(search)
             visit(sorted(found - seen))
             seen &= {*found}
-        index.query_stats.add(timer() - started_ns)
+        index.query_stats.add(monotonic_ns() - started_ns)
         return seen
 
     def scores_of(self, doc_ids: Sequence[int]) -> dict[int, float]:

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 from typing import Any, Final
 
-from ....extension import Error, Status, command, protocol, timer
+from ....extension import Error, Status, command, monotonic_ns, resp_version
 from .aggregating import aggregate_reply, parse_aggregate_request
 from .execution import QueryExecution
 from .fanout import READ_HANDLERS, read_all_shards, search_all_shards
@@ -28,16 +28,16 @@ READ_HANDLERS[b"EXPLAIN"] = _explain_on_shard
 
 
 @command("FT.EXPLAIN index query [DIALECT dialect:integer]", "readonly -@read")
-def ft_explain(name: bytes, *words: bytes):  # type: ignore[no-untyped-def]
+def ft_explain(name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     """Return the parsed form of a query as a string."""
-    lines, *_ = yield from read_all_shards(b"EXPLAIN", name, *words)
+    lines, *_ = yield from read_all_shards(b"EXPLAIN", name, *args)
     return b"\n".join([*lines, b""])
 
 
 @command("FT.EXPLAINCLI index query [DIALECT dialect:integer]", "readonly -@read")
-def ft_explaincli(name: bytes, *words: bytes):  # type: ignore[no-untyped-def]
+def ft_explaincli(name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     """Return the parsed form of a query as a list of lines."""
-    lines, *_ = yield from read_all_shards(b"EXPLAIN", name, *words)
+    lines, *_ = yield from read_all_shards(b"EXPLAIN", name, *args)
     return [Status(b" ".join(line.splitlines())) for line in (*lines, b"")]
 
 
@@ -67,9 +67,9 @@ def _profile_on_shard(index: Index, arguments: Sequence[bytes]) -> Suspendable[l
     finder = QueryExecution(index, request)
     yield from finder.root.prepare(finder.search)
     parts = _profile_query_node(finder.root, finder.search)
-    started_ns = timer()
+    started_ns = monotonic_ns()
     answer = yield from READ_HANDLERS[query_type](index, query_args)
-    elapsed_ms = (timer() - started_ns) / _NS_PER_MS
+    elapsed_ms = (monotonic_ns() - started_ns) / _NS_PER_MS
     return [answer, {"Total profile time": elapsed_ms, "Iterators profile": parts}]
 
 
@@ -77,9 +77,13 @@ READ_HANDLERS[b"PROFILE"] = _profile_on_shard
 
 
 def _profile_query_node(node: QueryNode, search: SearchContext) -> dict[str, Any]:
-    started_ns = timer()
+    started_ns = monotonic_ns()
     count = len(node.match(search))
-    profile = {"Type": node.kind, "Time": (timer() - started_ns) / _NS_PER_MS, "Counter": count}
+    profile = {
+        "Type": node.kind,
+        "Time": (monotonic_ns() - started_ns) / _NS_PER_MS,
+        "Counter": count,
+    }
     if node.children:
         return profile | {
             "Child iterators": [_profile_query_node(each, search) for each in node.children]
@@ -90,7 +94,7 @@ def _profile_query_node(node: QueryNode, search: SearchContext) -> dict[str, Any
 @command("FT.PROFILE index type:oneof(SEARCH|AGGREGATE) [LIMITED] QUERY query", "readonly")
 def ft_profile(name: bytes, *arguments: bytes):  # type: ignore[no-untyped-def]
     """Run a query and report each part's matches and timing on every shard."""
-    started_ns = timer()
+    started_ns = monotonic_ns()
     query_type, query_args = _parse_profile_args(arguments)
     results_and_profiles, warnings = yield from search_all_shards(b"PROFILE", name, *arguments)
     answers = [answer for answer, _ in results_and_profiles]
@@ -100,9 +104,9 @@ def ft_profile(name: bytes, *arguments: bytes):  # type: ignore[no-untyped-def]
         results = yield from aggregate_reply(
             name, parse_aggregate_request(query_args), answers, warnings
         )
-    coordinator_profile = {"Total Coordinator time": (timer() - started_ns) / _NS_PER_MS}
+    coordinator_profile = {"Total Coordinator time": (monotonic_ns() - started_ns) / _NS_PER_MS}
     profiles = {
         "Shards": [each for _, each in results_and_profiles],
         "Coordinator": coordinator_profile,
     }
-    return [results, profiles] if protocol() < 3 else {"Results": results, "Profile": profiles}
+    return [results, profiles] if resp_version() < 3 else {"Results": results, "Profile": profiles}

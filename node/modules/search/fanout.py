@@ -22,9 +22,9 @@ from ....extension import (
     config_get,
     is_clustered,
     metadata,
-    now,
-    random,
-    require_all_keys,
+    now_ms,
+    random_generator,
+    require_access_to_all_keys,
     set_metadata,
 )
 from ....extension.unstable import SLOT_COUNT, own_slot_count
@@ -64,16 +64,16 @@ class _ShardResult(NamedTuple):
 
 
 class ShardBroadcaster:
-    """Sends requests to all primaries, skipping unresponsive ones if `is_partial` is set."""
+    """Sends requests to all primaries, skipping unresponsive ones if `allow_partial` is set."""
 
-    def __init__(self, *, is_partial: bool = False) -> None:
-        self.allows_partial_results = is_partial
+    def __init__(self, *, allow_partial: bool = False) -> None:
+        self.allows_partial_results = allow_partial
         #: The errors for shards that didn't answer the last request.
         self.shard_errors: list[Error] = []
 
     def broadcast(self, *args: bytes | str) -> Suspendable[list[Any]]:
         """Return the shards' replies. Raise Error if too few answer."""
-        replies = yield call_all_shards(*args, is_partial=self.allows_partial_results)
+        replies = yield call_all_shards(*args, allow_partial=self.allows_partial_results)
         self.shard_errors = [each for each in replies if isinstance(each, Error)]
         if self.shard_errors and len(self.shard_errors) == len(replies):
             raise self.shard_errors[0]
@@ -133,27 +133,27 @@ def _read_local_index(
 
 
 @command("_FT.READ part:string index [argument...]", "readonly -@read -@search @admin @dangerous")
-def ft_internal_read(verb: bytes, name: bytes, *words: bytes):  # type: ignore[no-untyped-def]
+def ft_internal_read(verb: bytes, name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     """Search only this node's keys, on behalf of another node."""
-    require_all_keys()
+    require_access_to_all_keys()
     if verb == _DEFINITION_VERB:
         return _local_definition(name)
     if verb == _NAMES_VERB:
         return [metadata()[INDEX_METADATA_PREFIX + each].command for each in _local_index_names()]
     if verb == _DROPPED_VERB:
-        return sorted({name, *words}.intersection(local_tombstones()))
-    if verb not in READ_HANDLERS or not words:
+        return sorted({name, *args}.intersection(local_tombstones()))
+    if verb not in READ_HANDLERS or not args:
         raise Error("this command is only for internal use between nodes")
-    return (yield from _read_local_index(verb, name, *words))
+    return (yield from _read_local_index(verb, name, *args))
 
 
 @command("_FT.CHANGE part:string [argument...]", "write -@write -@search @admin @dangerous")
-def ft_internal_change(verb: bytes, *words: bytes):  # type: ignore[no-untyped-def]
+def ft_internal_change(verb: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     """Change only this node's indexes, on behalf of another node."""
-    require_all_keys(writes=True)
+    require_access_to_all_keys(writes=True)
     if verb not in CHANGE_HANDLERS:
         raise Error("this command is only for internal use between nodes")
-    return (yield from CHANGE_HANDLERS[verb](words))
+    return (yield from CHANGE_HANDLERS[verb](args))
 
 
 def broadcast_change(verb: bytes, *args: bytes) -> Suspendable[bool]:
@@ -171,7 +171,7 @@ def new_identity() -> bytes:
 
     The order is only as accurate as the nodes' clocks.
     """
-    return b"%016d-%012x" % (now(), random().getrandbits(48))
+    return b"%016d-%012x" % (now_ms(), random_generator().getrandbits(48))
 
 
 def identity_of(name: bytes) -> bytes | None:
@@ -360,7 +360,7 @@ def search_all_shards(
 
     Parts may be missing if `search-partial-results` is enabled.
     """
-    shards = ShardBroadcaster(is_partial=config_get("search-partial-results"))
+    shards = ShardBroadcaster(allow_partial=config_get("search-partial-results"))
     answers = yield from _read_with_slot_coverage(shards, verb, name, args, _NO_SUCH_INDEX_ERROR)
     return answers, [
         f"Partial results: {str(error).removeprefix('ERR ')}" for error in shards.shard_errors

@@ -6,7 +6,7 @@ from typing import Any, Final
 
 from attrs import define, evolve
 
-from ....extension import Error, command, parse_float, timer
+from ....extension import Error, command, monotonic_ns, parse_float
 from .aggregating import KEY_FIELD_NAME, SCORE_FIELD_NAME, format_row, make_row_reader
 from .execution import QueryExecution, parse_query, sort_with_none_last
 from .fanout import READ_HANDLERS, search_all_shards
@@ -208,14 +208,14 @@ def _merge_rankings(hybrid: HybridRequest, shard_results: Sequence[Any]) -> list
     "[LIMIT (offset:integer num:integer)]",
     "readonly",
 )
-def ft_hybrid(name: bytes, *words: bytes):  # type: ignore[no-untyped-def]
+def ft_hybrid(name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     """Run a text search and a vector search, and combine their rankings."""
-    started_ns, hybrid = timer(), parse_hybrid_request(words)
-    shard_results, warnings = yield from search_all_shards(b"HYBRID", name, *words)
+    started_ns, hybrid = monotonic_ns(), parse_hybrid_request(args)
+    shard_results, warnings = yield from search_all_shards(b"HYBRID", name, *args)
     total, rows = yield from hybrid.plan.run(_merge_rankings(hybrid, shard_results))
     return {
         "total_results": total,
         "results": (yield from map_in_batches(rows, format_row)),
         "warnings": warnings,
-        "execution_time": (timer() - started_ns) / 1e6,
+        "execution_time": (monotonic_ns() - started_ns) / 1e6,
     }

@@ -8,7 +8,7 @@ from typing import Any, Final, TypeGuard
 from attrs import define
 
 from ....extension import Budget, Error, budget, metadata, peek
-from ....extension.unstable import HashValue, OverBudgetError, key_names, updating
+from ....extension.unstable import HashValue, OverBudgetError, index_update_budget, key_names
 from ..json.documents import Document
 from ..json.paths import Path, parse_path_argument, serialize_matches
 from ..json.serialization import serialize
@@ -121,7 +121,7 @@ class Index:
             return
         limits, pending = self._budget, self._pending_changes
         started_ns = limits.timer()
-        with updating(limits):
+        with index_update_budget(limits):
             try:
                 self._remove(pending)
                 self._add(pending)
@@ -232,7 +232,7 @@ class Index:
 
     def _parse_documents(self, documents: Iterable[Any]) -> list[list[Any]]:
         """Parse each column's value (or None) for every document, without side effects."""
-        with updating(self._budget):
+        with index_update_budget(self._budget):
             if self.schema.type != b"JSON":
                 return [_parse_hash_fields(column, documents) for column in self.columns.values()]
             values = [each.read() for each in documents]
@@ -274,7 +274,7 @@ class Index:
             )
 
     def _index_next_keys(self, count: int) -> None:
-        with updating(limits := budget()):
+        with index_update_budget(limits := budget()):
             keys = reversed(self._unindexed_keys[-count:])
             self.update({key: peek(key) for key in keys if key not in self.doc_ids_by_key}, limits)
             self.catch_up()
@@ -305,7 +305,7 @@ class Index:
             self._cached_memory_usage = self.version, empty_bytes + self.table_bytes + columns
         return self._cached_memory_usage[1]
 
-    def figures(self) -> Mapping[str, int]:
+    def stats(self) -> Mapping[str, int]:
         """Return this node's statistics for INFO."""
         self.catch_up()
         return {

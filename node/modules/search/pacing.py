@@ -3,7 +3,7 @@
 from collections.abc import Callable, Generator, Sequence
 from typing import Any, Final, TypeAlias, TypeVar
 
-from ....extension import budget, pause, timer
+from ....extension import budget, monotonic_ns, pause
 
 T = TypeVar("T")
 #: The return type of a function that may suspend: `result = yield from function()`.
@@ -31,9 +31,9 @@ def run_in_batches(
         if spent_ns > _BATCH_TARGET_NS // 2 or size == _BATCH_SIZE_MAX:
             yield pause()
             spent_ns = 0
-        started_ns = timer()
+        started_ns = monotonic_ns()
         process(items[index : index + size])
-        elapsed_ns = max(1, timer() - started_ns)
+        elapsed_ns = max(1, monotonic_ns() - started_ns)
         index, spent_ns = index + size, spent_ns + elapsed_ns
         size = max(1, min(size * _BATCH_TARGET_NS // elapsed_ns, 4 * size, _BATCH_SIZE_MAX))
 

@@ -12,7 +12,7 @@ from typing import Any, ClassVar, Final
 from attrs import define, field, frozen
 
 from ....extension import Error, budget, peek
-from ....extension.unstable import expired_of
+from ....extension.unstable import filter_expired_keys
 from .columns import Column, GeoColumn, NumericColumn, TextColumn
 from .geo import METERS_PER_UNIT, GeoPosition, distance_m, latitude_range
 from .index import Index
@@ -54,7 +54,7 @@ class SearchContext:
         """Return the documents that still exist and haven't expired."""
         keys = self.index.keys
         present = [*filter(keys.__contains__, doc_ids)]
-        expired = {*expired_of(map(keys.__getitem__, present))}
+        expired = {*filter_expired_keys(map(keys.__getitem__, present))}
         return [each for each in present if keys[each] not in expired] if expired else present
 
     def texts(self, names: Sequence[bytes] | None) -> list[TextColumn]:

@@ -4,7 +4,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 
-from ....extension import Error, random
+from ....extension import Error, random_generator
 from .expressions import Row
 from .functions import Value, as_integer, as_number, as_text
 from .schema import reject_option
@@ -82,7 +82,7 @@ def _random_sample(rows: Sequence[Row], name: bytes, count: bytes) -> Value:
     values = [*map(as_text, _field_values(rows, name))]
     sample_size = max(0, min(len(values), as_integer(count)))
     for index in range(sample_size):
-        other = index + int(random().random() * (len(values) - index))
+        other = index + int(random_generator().random() * (len(values) - index))
         values[index], values[other] = values[other], values[index]
     return values[:sample_size]
 

@@ -6,7 +6,7 @@ from itertools import chain
 from operator import itemgetter
 from typing import Any, NamedTuple
 
-from ....extension import budget, command, is_clustered, protocol
+from ....extension import budget, command, is_clustered, resp_version
 from .columns import NumericColumn
 from .execution import QueryExecution, sort_with_none_last
 from .fanout import READ_HANDLERS, search_all_shards
@@ -167,7 +167,7 @@ def search_reply(request: SearchRequest, shard_results: Sequence[Any], warnings:
     rows = rows[request.offset : request.offset + request.count]
     for row in rows if request.has_scores else ():
         row[ROW_SCORE] /= score_divisor
-    if protocol() > 2:
+    if resp_version() > 2:
         return resp3_results_reply(total, [_row_to_map(row, request) for row in rows], warnings)
     reply: list[Any] = [total]
     for row in rows:
@@ -206,8 +206,8 @@ def _row_to_map(row: Sequence[Any], request: SearchRequest) -> dict[str, Any]:
     "[LIMIT (offset:integer num:integer)] [DIALECT dialect:integer]",
     "readonly",
 )
-def ft_search(name: bytes, *words: bytes):  # type: ignore[no-untyped-def]
+def ft_search(name: bytes, *args: bytes):  # type: ignore[no-untyped-def]
     """Find documents by text, tags, numbers, geographic positions and vectors."""
-    request = parse_search_request(words)
-    shard_results, warnings = yield from search_all_shards(b"SEARCH", name, *words)
+    request = parse_search_request(args)
+    shard_results, warnings = yield from search_all_shards(b"SEARCH", name, *args)
     return search_reply(request, shard_results, warnings)

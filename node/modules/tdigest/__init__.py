@@ -53,15 +53,15 @@ def _parse_floats(
 
 
 @command("TDIGEST.CREATE key [COMPRESSION compression:integer]", "write denyoom", complexity="O(1)")
-def tdigest_create(key: Key[TDigest], *words: bytes) -> Status:
+def tdigest_create(key: Key[TDigest], *args: bytes) -> Status:
     """Creates a t-digest; higher compression is more precise but uses more memory."""
-    if len(words) not in (0, 2):
+    if len(args) not in (0, 2):
         raise wrong_arity("tdigest.create")
     if key.value is not None:
         raise _error("key already exists")
-    if words and b"COMPRESSION" not in [arg.upper() for arg in words]:
+    if args and b"COMPRESSION" not in [arg.upper() for arg in args]:
         raise _error("wrong keyword")
-    compression = _parse_compression(words[1]) if words else 100
+    compression = _parse_compression(args[1]) if args else 100
     check_memory(CENTROID_BYTES * 6 * compression)
     key.value = TDigest(compression)
     return OK
@@ -75,11 +75,11 @@ def tdigest_reset(key: Key[TDigest]) -> Status:
 
 
 @command("TDIGEST.ADD key (value:double)...", "write denyoom", complexity="O(N), N values")
-def tdigest_add(key: Key[TDigest], *words: bytes) -> Status:
+def tdigest_add(key: Key[TDigest], *args: bytes) -> Status:
     """Adds values to a t-digest."""
     digest = _require_digest(key)
     numbers = []
-    for arg in words:
+    for arg in args:
         numbers += _parse_floats([arg], "error parsing val parameter")
         if not isfinite(numbers[-1]):
             raise _error("val parameter needs to be a finite number")
@@ -95,16 +95,16 @@ def tdigest_add(key: Key[TDigest], *words: bytes) -> Status:
     "write denyoom",
     complexity="O(N), N centroids",
 )
-def tdigest_merge(key: Key[TDigest], number: bytes, *words: bytes) -> Status:
+def tdigest_merge(key: Key[TDigest], number: bytes, *args: bytes) -> Status:
     """Merges several t-digests into one, creating it if necessary."""
     count = parse_integer(number)
     if count is None:
         raise _error("error parsing numkeys")
     if count <= 0:
         raise _error("numkeys needs to be a positive integer")
-    if count > len(words):
+    if count > len(args):
         raise wrong_arity("tdigest.merge")
-    options = [arg.upper() for arg in words[count:]]
+    options = [arg.upper() for arg in args[count:]]
     compression: float | None = None
     if b"COMPRESSION" in options:
         index = options.index(b"COMPRESSION") + 1
@@ -116,7 +116,7 @@ def tdigest_merge(key: Key[TDigest], number: bytes, *words: bytes) -> Status:
     # Validate first: key permissions are only checked for well-formed requests.
     target = key.value
     starts_empty = target is None or b"OVERRIDE" in options
-    sources = [_require_digest(key.beside(name)) for name in words[:count]]
+    sources = [_require_digest(key.sibling(name)) for name in args[:count]]
     if compression is None:
         compression = max(each.compression for each in sources) if starts_empty else None
     if compression is None:
@@ -157,11 +157,11 @@ def tdigest_max(key: Key[TDigest]) -> float:
 
 
 @command("TDIGEST.QUANTILE key (quantile:double)...", "readonly", complexity="O(N), N centroids")
-def tdigest_quantile(key: Key[TDigest], *words: bytes) -> list[float]:
+def tdigest_quantile(key: Key[TDigest], *args: bytes) -> list[float]:
     """Estimates the values at the given quantiles."""
     digest = _require_digest(key)
     quantiles: list[float] = []
-    for arg in words:
+    for arg in args:
         quantiles += _parse_floats([arg], "error parsing quantile")
         if not 0 <= quantiles[-1] <= 1:
             raise _error("quantile should be in [0,1]")
@@ -176,11 +176,11 @@ def tdigest_quantile(key: Key[TDigest], *words: bytes) -> list[float]:
 
 
 @command("TDIGEST.CDF key (value:double)...", "readonly", complexity="O(N), N centroids")
-def tdigest_cdf(key: Key[TDigest], *words: bytes) -> list[float]:
+def tdigest_cdf(key: Key[TDigest], *args: bytes) -> list[float]:
     """Estimates the fraction of observations below each given value."""
     digest = _require_digest(key)
-    _charge_for_estimates(digest, len(words))
-    return [*map(digest.cdf, _parse_floats(words, "error parsing cdf"))]
+    _charge_for_estimates(digest, len(args))
+    return [*map(digest.cdf, _parse_floats(args, "error parsing cdf"))]
 
 
 def _estimate_ranks(key: Key[TDigest], args: Sequence[bytes], *, is_reverse: bool) -> list[int]:
@@ -207,15 +207,15 @@ def _round_half_down(number: float) -> int:
 
 
 @command("TDIGEST.RANK key (value:double)...", "readonly", complexity="O(N), N centroids")
-def tdigest_rank(key: Key[TDigest], *words: bytes) -> list[int]:
+def tdigest_rank(key: Key[TDigest], *args: bytes) -> list[int]:
     """Estimates the number of observations below each given value."""
-    return _estimate_ranks(key, words, is_reverse=False)
+    return _estimate_ranks(key, args, is_reverse=False)
 
 
 @command("TDIGEST.REVRANK key (value:double)...", "readonly", complexity="O(N), N centroids")
-def tdigest_revrank(key: Key[TDigest], *words: bytes) -> list[int]:
+def tdigest_revrank(key: Key[TDigest], *args: bytes) -> list[int]:
     """Estimates the number of observations above each given value."""
-    return _estimate_ranks(key, words, is_reverse=True)
+    return _estimate_ranks(key, args, is_reverse=True)
 
 
 def _estimate_values_at_ranks(
@@ -248,15 +248,15 @@ def _estimate_values_at_ranks(
 
 
 @command("TDIGEST.BYRANK key (rank:integer)...", "readonly", complexity="O(N), N centroids")
-def tdigest_byrank(key: Key[TDigest], *words: bytes) -> list[float]:
+def tdigest_byrank(key: Key[TDigest], *args: bytes) -> list[float]:
     """Estimates the values at the given ranks, counted from the lowest."""
-    return _estimate_values_at_ranks(key, words, lambda digest: digest.least, is_reverse=False)
+    return _estimate_values_at_ranks(key, args, lambda digest: digest.least, is_reverse=False)
 
 
 @command("TDIGEST.BYREVRANK key (reverse_rank:integer)...", "readonly", complexity="O(N)")
-def tdigest_byrevrank(key: Key[TDigest], *words: bytes) -> list[float]:
+def tdigest_byrevrank(key: Key[TDigest], *args: bytes) -> list[float]:
     """Estimates the values at the given ranks, counted from the highest."""
-    return _estimate_values_at_ranks(key, words, lambda digest: digest.max_value, is_reverse=True)
+    return _estimate_values_at_ranks(key, args, lambda digest: digest.max_value, is_reverse=True)
 
 
 @command(

@@ -15,8 +15,8 @@ from ....extension import (
     can_read_key,
     command,
     is_clustered,
-    protocol,
-    require_all_keys,
+    require_access_to_all_keys,
+    resp_version,
     scratch,
     watches,
 )
@@ -175,16 +175,16 @@ def _check_read_permissions(keys: Iterable[bytes]) -> None:
     "readonly -@read -@timeseries @admin @dangerous",
     complexity="O(N), N samples",
 )
-def ts_internal_read(part: bytes, *words: bytes) -> list[Any]:
+def ts_internal_read(part: bytes, *args: bytes) -> list[Any]:
     """Returns only this node's matching series, on behalf of another node."""
-    require_all_keys()
-    if part == _KEYS_ONLY_VERB and words:
-        return _local_matching_keys(_parse_request(words[0], words[1:])[0])
+    require_access_to_all_keys()
+    if part == _KEYS_ONLY_VERB and args:
+        return _local_matching_keys(_parse_request(args[0], args[1:])[0])
     if part not in (_NAMES_VERB, _LAST_SAMPLE_VERB, _RANGE_VERB, _REVRANGE_VERB):
         raise Error("this command is only for internal use between nodes")
     return [
         [key, [*labels], [*labels.values()], times.tobytes(), values.tobytes()]
-        for key, labels, (times, values) in _read_local_series(part, *_parse_request(part, words))
+        for key, labels, (times, values) in _read_local_series(part, *_parse_request(part, args))
     ]
 
 
@@ -233,7 +233,7 @@ def _format_requested_labels(selection: SeriesSelection, labels: dict[bytes, byt
 
 def _format_entries(entries: Sequence[tuple[bytes, list[Any]]]) -> Any:
     """Format entries as a map in RESP3, or as a list in RESP2."""
-    return dict(entries) if protocol() == 3 else [[key, *parts] for key, parts in entries]
+    return dict(entries) if resp_version() == 3 else [[key, *parts] for key, parts in entries]
 
 
 def _groupby_reply(
@@ -256,7 +256,7 @@ def _groupby_reply(
         labels = {selection.group: value}
         keys = [each.key for each in group]
         extra_fields: list[Any] = [{"reducers": [reducer.name]}, {"sources": keys}]
-        if protocol() == 2:
+        if resp_version() == 2:
             labels |= {b"__reducer__": reducer.name.encode(), b"__source__": b",".join(keys)}
             extra_fields = []
         parts = [
@@ -275,7 +275,7 @@ def _run_mrange(verb: bytes, args: Sequence[bytes]) -> Generator[Any, Any, Any]:
     if selection.reducer is not None:
         return _groupby_reply(found, selection, range_query, is_reversed=is_reversed)
     names = [each.name for each in range_query.aggregations]
-    extra_fields = [{"aggregators": names}] if protocol() == 3 else []
+    extra_fields = [{"aggregators": names}] if resp_version() == 3 else []
     return _format_entries(
         [
             (
@@ -300,15 +300,15 @@ _MRANGE_SYNTAX: Final = (
 
 
 @command(f"TS.MRANGE {_MRANGE_SYNTAX}", "readonly", complexity="O(N), N samples")
-def ts_mrange(*words: bytes):  # type: ignore[no-untyped-def]
+def ts_mrange(*args: bytes):  # type: ignore[no-untyped-def]
     """Returns the samples in a time range for all series that match a label filter."""
-    return (yield from _run_mrange(_RANGE_VERB, words))
+    return (yield from _run_mrange(_RANGE_VERB, args))
 
 
 @command(f"TS.MREVRANGE {_MRANGE_SYNTAX}", "readonly", complexity="O(N), N samples")
-def ts_mrevrange(*words: bytes):  # type: ignore[no-untyped-def]
+def ts_mrevrange(*args: bytes):  # type: ignore[no-untyped-def]
     """Returns the samples in a time range for all matching series, newest first."""
-    return (yield from _run_mrange(_REVRANGE_VERB, words))
+    return (yield from _run_mrange(_REVRANGE_VERB, args))
 
 
 @command(
@@ -316,10 +316,10 @@ def ts_mrevrange(*words: bytes):  # type: ignore[no-untyped-def]
     "readonly",
     complexity="O(N), N series",
 )
-def ts_mget(*words: bytes):  # type: ignore[no-untyped-def]
+def ts_mget(*args: bytes):  # type: ignore[no-untyped-def]
     """Returns the latest sample of each series that matches a label filter."""
-    selection, range_query = _parse_request(_LAST_SAMPLE_VERB, words)
-    found = yield from _read_all_shards(_LAST_SAMPLE_VERB, words, selection, range_query)
+    selection, range_query = _parse_request(_LAST_SAMPLE_VERB, args)
+    found = yield from _read_all_shards(_LAST_SAMPLE_VERB, args, selection, range_query)
     return _format_entries(
         [
             (
@@ -335,7 +335,7 @@ def ts_mget(*words: bytes):  # type: ignore[no-untyped-def]
 
 
 @command("TS.QUERYINDEX filterexpr...", "readonly", complexity="O(N), N series")
-def ts_queryindex(*words: bytes):  # type: ignore[no-untyped-def]
+def ts_queryindex(*args: bytes):  # type: ignore[no-untyped-def]
     """Returns the keys of all series that match a label filter."""
-    found = yield from _read_all_shards(_NAMES_VERB, words, *_parse_request(_NAMES_VERB, words))
+    found = yield from _read_all_shards(_NAMES_VERB, args, *_parse_request(_NAMES_VERB, args))
     return SetReply([each.key for each in found])

@@ -4,7 +4,7 @@ from copy import copy
 from math import isnan
 from typing import Any, Final
 
-from ....extension import Error, Key, RawReply, Status, command, peek, protocol
+from ....extension import Error, Key, RawReply, Status, command, peek, resp_version
 from .aggregations import Samples, aggregate_into_buckets, join_aggregations
 from .options import RangeQuery, parse_range_query
 from .samples import CompactionRule
@@ -128,7 +128,7 @@ def newest(name: bytes, series: Series, *, is_latest: bool) -> Samples:
 def _format_sample_value(value: float) -> bytes:
     if value.is_integer() and abs(value) < _EXPONENT_FORMAT_THRESHOLD:
         return b"%d" % value
-    return b"NaN" if isnan(value) and protocol() == 2 else repr(value).encode()
+    return b"NaN" if isnan(value) and resp_version() == 2 else repr(value).encode()
 
 
 def encode_samples(
@@ -142,7 +142,7 @@ def encode_samples(
         samples.limit(count, is_reversed=is_reversed),
         samples.values_per_timestamp,
     )
-    field = b",%b\r\n" if protocol() == 3 else b"+%b\r\n"
+    field = b",%b\r\n" if resp_version() == 3 else b"+%b\r\n"
     template = b"*%d\r\n:%%d\r\n" % (1 + width) + field * width
     columns = [map(_format_sample_value, values[index::width]) for index in range(width)]
     lines = [template % each for each in zip(times, *columns, strict=True)]
@@ -189,7 +189,7 @@ def ts_get(key: Key[Series], is_latest: bool = False) -> RawReply | list[int]:
 
 def label_reply(labels: dict[Any, Any]) -> Any:
     """Format labels as a map in RESP3, or as a list of pairs in RESP2."""
-    return labels if protocol() == 3 else [[*each] for each in labels.items()]
+    return labels if resp_version() == 3 else [[*each] for each in labels.items()]
 
 
 def _rule_reply(rules: list[CompactionRule]) -> Any:
@@ -201,7 +201,7 @@ def _rule_reply(rules: list[CompactionRule]) -> Any:
         ]
         for rule in rules
     }
-    return found if protocol() == 3 else [[name, *rule] for name, rule in found.items()]
+    return found if resp_version() == 3 else [[name, *rule] for name, rule in found.items()]
 
 
 @command("TS.INFO key [DEBUG]", "readonly", complexity="O(1)")

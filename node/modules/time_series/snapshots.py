@@ -117,15 +117,15 @@ def load(series: SeriesData, parts: SavedParts, version: int) -> None:
     settings = series.settings
     series.name = parts.string()
     settings.retention_ms = parts.integer()
-    settings.chunk_bytes = parts.word()
+    settings.chunk_bytes = parts.uint64()
     if settings.chunk_bytes % 8 or not 0 < settings.chunk_bytes <= _CHUNK_BYTES_MAX:
         raise ValueError("a series with an invalid chunk size")
-    options = parts.word()
+    options = parts.uint64()
     settings.is_compressed = bool(options & _COMPRESSED_FLAG)
     # Skip the last timestamp, last value and sample count, which the samples imply.
-    parts.word(), parts.double(), parts.word()
+    parts.uint64(), parts.double(), parts.uint64()
     settings.duplicate_policy = DUPLICATE_POLICIES[parts.integer()]
-    series.source = parts.string() if parts.word() else None
+    series.source = parts.string() if parts.uint64() else None
     if version >= _FIRST_VERSION_WITH_IGNORE:
         settings.ignore_max_time_diff_ms, settings.ignore_max_value_diff = (
             parts.integer(),
@@ -146,10 +146,10 @@ def _load_rule(parts: SavedParts, version: int) -> CompactionRule:
     target, duration, alignment = parts.string(), parts.integer(), parts.integer()
     if not duration:
         raise ValueError("a rule with an invalid bucket duration")
-    aggregation = AGGREGATIONS_BY_ID[parts.word()]
-    parts.word()
+    aggregation = AGGREGATIONS_BY_ID[parts.uint64()]
+    parts.uint64()
     if version >= _NEWEST_SUPPORTED_VERSION:
-        parts.word()
+        parts.uint64()
     # Skip the aggregation state, which has a fixed number of parts.
     for _ in _aggregation_state(aggregation, SampleSlice((), (), 0, 0, 0, 0)):
         next(parts)
@@ -158,7 +158,7 @@ def _load_rule(parts: SavedParts, version: int) -> CompactionRule:
 
 def _load_chunk(series: SeriesData, parts: SavedParts, *, is_compressed: bool) -> None:
     if is_compressed:
-        _, count, _, value, time = [parts.word() for _ in range(5)]
+        _, count, _, value, time = [parts.uint64() for _ in range(5)]
         for _ in range(5):  # Only needed to append to the chunk.
             next(parts)
         data = parts.string()

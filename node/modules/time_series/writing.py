@@ -14,7 +14,7 @@ from ....extension import (
     Key,
     Status,
     command,
-    now,
+    now_ms,
     parse_float,
     parse_integer,
     propagate,
@@ -86,7 +86,7 @@ def _rule_destination(key: Key[Series], rule: CompactionRule) -> Series | None:
     target = peek_series(rule.target)
     if target is None or target.source != key.name:
         return None
-    return key.beside(rule.target, is_write=True).value
+    return key.sibling(rule.target, is_write=True).value
 
 
 def _write_compacted_bucket(
@@ -120,7 +120,7 @@ def _add_and_compact(
 
 def _resolve_timestamp(arg: bytes) -> int:
     if arg == _AUTO_TIMESTAMP:
-        return now()
+        return now_ms()
     time = parse_timestamp(arg)
     if time is None:
         negative = ", must be a nonnegative integer" if parse_integer(arg) is not None else ""
@@ -138,7 +138,7 @@ def _resolve_timestamp(arg: bytes) -> int:
 def ts_add(key: Key[Series], timestamp: bytes, value: bytes, *options: bytes) -> int:
     """Adds a sample to a time series, creating the series if necessary."""
     number, time = parse_sample_value(value), _resolve_timestamp(timestamp)
-    if not key.fits:
+    if not key.has_expected_type:
         raise Error("TSDB: the key is not a TSDB key")
     parsed_options = parse_series_options(options, b"ON_DUPLICATE")
     series, is_new = key.value, key.value is None
@@ -165,7 +165,7 @@ def ts_madd(samples: list[tuple[Key[Series], bytes, bytes]]) -> list[int | Error
     for key, timestamp, value in samples:
         try:
             number, time = parse_sample_value(value), _resolve_timestamp(timestamp)
-            if not key.fits or key.value is None:
+            if not key.has_expected_type or key.value is None:
                 raise Error("TSDB: the key is not a TSDB key")
             is_added = _add_and_compact(key, key.value, time, number)
         except Error as failure:
@@ -279,21 +279,21 @@ def _recompact_after_delete(
     complexity="O(1)",
     keys="1:1:1",
 )
-def ts_createrule(key: Key[Series], name: bytes, *words: bytes) -> Status:
+def ts_createrule(key: Key[Series], name: bytes, *args: bytes) -> Status:
     """Creates a compaction rule that aggregates a time series into another one."""
-    if len(words) not in (3, 4) or words[0].upper() != b"AGGREGATION":
+    if len(args) not in (3, 4) or args[0].upper() != b"AGGREGATION":
         raise wrong_arity("ts.createrule")
-    aggregation, duration = parse_aggregation(words[1]), parse_integer(words[2])
+    aggregation, duration = parse_aggregation(args[1]), parse_integer(args[2])
     if duration is None:
         raise Error("TSDB: Couldn't parse AGGREGATION")
     if duration <= 0:
         raise Error("TSDB: bucketDuration must be greater than zero")
-    alignment = parse_timestamp(words[3]) if len(words) == 4 else 0
+    alignment = parse_timestamp(args[3]) if len(args) == 4 else 0
     if alignment is None:
         raise Error("TSDB: Couldn't parse alignTimestamp")
     if key.name == name:
         raise Error("TSDB: the source key and destination key should be different")
-    source, target = require_series(key), require_series(key.beside(name, is_write=True))
+    source, target = require_series(key), require_series(key.sibling(name, is_write=True))
     if compaction_source_of(key.name, source) is not None:
         raise Error("TSDB: the source key already has a source rule")
     if valid_rules(name, target):
@@ -314,5 +314,5 @@ def ts_deleterule(key: Key[Series], name: bytes) -> Status:
     if name not in [rule.target for rule in rules]:
         raise Error("TSDB: compaction rule does not exist")
     source.rules = tuple(rule for rule in rules if rule.target != name)
-    require_series(key.beside(name, is_write=True)).follow(None)
+    require_series(key.sibling(name, is_write=True)).follow(None)
     return OK

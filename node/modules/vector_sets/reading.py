@@ -3,7 +3,15 @@
 from bisect import bisect_left, bisect_right
 from typing import Any, Final
 
-from ....extension import Error, Status, budget, command, parse_integer, random, wrong_arity
+from ....extension import (
+    Error,
+    Status,
+    budget,
+    command,
+    parse_integer,
+    random_generator,
+    wrong_arity,
+)
 from .vectors import VectorSet
 
 #: Memory used per member in a reply, excluding its name.
@@ -72,34 +80,34 @@ def vinfo(found: VectorSet | None) -> dict[Status, Status | int] | None:
 
 
 @command("VRANDMEMBER key [count]", "readonly", complexity="O(N), N returned elements")
-def vrandmember(found: VectorSet | None, *words: bytes) -> bytes | list[bytes] | None:
+def vrandmember(found: VectorSet | None, *args: bytes) -> bytes | list[bytes] | None:
     """Returns random elements of a vector set; with a negative count, they can repeat."""
-    if len(words) > 1:
+    if len(args) > 1:
         raise wrong_arity("vrandmember")
-    if not words:
-        return None if found is None else random().choice(found.names)
-    requested_count = parse_integer(words[0])
+    if not args:
+        return None if found is None else random_generator().choice(found.names)
+    requested_count = parse_integer(args[0])
     if requested_count is None:
         raise Error("COUNT value is not an integer")
     if found is None or not requested_count:
         return []
     if requested_count > 0:
-        return random().sample(found.names, min(requested_count, len(found.names)))
+        return random_generator().sample(found.names, min(requested_count, len(found.names)))
     budget().spend(-requested_count, -requested_count * _REPLY_MEMBER_BYTES)
-    return [random().choice(found.names) for _ in range(-requested_count)]
+    return [random_generator().choice(found.names) for _ in range(-requested_count)]
 
 
 @command("VRANGE key start:string end:string [count]", "readonly", complexity="O(log N + M)")
-def vrange(found: VectorSet | None, start: bytes, end: bytes, *words: bytes) -> list[bytes]:
+def vrange(found: VectorSet | None, start: bytes, end: bytes, *args: bytes) -> list[bytes]:
     """Returns the elements of a vector set in a lexicographic range."""
-    if len(words) > 1:
+    if len(args) > 1:
         raise wrong_arity("vrange")
     for bound, name, open_ended in ((start, "start", b"-"), (end, "end", b"+")):
         if bound in (b"-", b"+") and bound != open_ended:
             raise Error("'-' can only be used as first argument, '+' only as second")
         if bound != open_ended and (len(bound) < 2 or bound[:1] not in (b"[", b"(")):
             raise Error(f"invalid {name} range format")
-    limit = parse_integer(words[0]) if words else -1
+    limit = parse_integer(args[0]) if args else -1
     if limit is None:
         raise Error("invalid COUNT value")
     if found is None:

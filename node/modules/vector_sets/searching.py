@@ -9,7 +9,7 @@ from ....extension import (
     budget,
     command,
     parse_float,
-    protocol,
+    resp_version,
     run_in_thread,
     wrong_arity,
 )
@@ -126,12 +126,12 @@ def _parse_query_vector(
     complexity="O(N * D), N elements and D dimensions",
     arity=-4,
 )
-def vsim(key: Key[VectorSet], *words: bytes) -> Generator[Any, Any, Any]:
+def vsim(key: Key[VectorSet], *args: bytes) -> Generator[Any, Any, Any]:
     """Returns the elements that are most similar to a vector or element."""
     vector_set = key.value
     if vector_set is None:
         return []
-    vector, rest = _parse_query_vector(vector_set, words)
+    vector, rest = _parse_query_vector(vector_set, args)
     options = parse_options(rest, _VSIM_OPTIONS, "syntax error in VSIM command")
     count = parse_integer_in_range(_VALID_COUNTS, options.get(b"COUNT", _DEFAULT_COUNT), "COUNT")
     parse_integer_in_range(VALID_EF_VALUES, options.get(b"EF", b"1"), "EF")
@@ -162,7 +162,7 @@ def _format_matches(replies: dict[bytes, list[Any]], count: int) -> Any:
     """Format elements with `count` (0 to 2) details each. RESP3 returns details in a map."""
     if not count:
         return [*replies]
-    if protocol() == 2:
+    if resp_version() == 2:
         return [item for name, details in replies.items() for item in (name, *details)]
     return {name: details if count > 1 else details[0] for name, details in replies.items()}
 

@@ -262,7 +262,7 @@ class VectorSet(Value, name="vectorset", version=1000):
                 next(parts)
             names.append(name)
             rows += row
-            sizes += _UINT64_STRUCT.pack(parts.word())
+            sizes += _UINT64_STRUCT.pack(parts.uint64())
         self = cls(dimensions, encoding, hnsw_m, projection)
         self.names, self.places = names, {name: index for index, name in enumerate(names)}
         if len(self.places) != count:

@@ -49,14 +49,14 @@ def parse_integer_in_range(allowed: range, arg: bytes, name: str) -> int:
     complexity="O(D), D dimensions",
     arity=-5,
 )
-def vadd(key: Key[VectorSet], *words: bytes) -> bool:
+def vadd(key: Key[VectorSet], *args: bytes) -> bool:
     """Adds an element to a vector set, or updates its vector."""
     reduced_dimensions: int | None = None
-    if words[0].upper() == b"REDUCE":
-        reduced_dimensions, words = parse_integer(words[1]), words[2:]
+    if args[0].upper() == b"REDUCE":
+        reduced_dimensions, args = parse_integer(args[1]), args[2:]
         if reduced_dimensions is None:
             raise INVALID_VECTOR_ERROR
-    vector, rest = parse_vector(words)
+    vector, rest = parse_vector(args)
     if not rest or (reduced_dimensions is not None and not 0 < reduced_dimensions <= len(vector)):
         raise INVALID_VECTOR_ERROR
     options = parse_options(rest[1:], _VADD_OPTIONS, "invalid option after element")

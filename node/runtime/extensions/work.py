@@ -231,6 +231,6 @@ def _check_shard_reply(reply: Reply, node_name: str, request: ShardRequest) -> R
         return reply
     code, _, text = str(CallError(str(reply))).partition(" ")
     failure = Error(f"{text} (from {node_name})", code)
-    if request.is_partial and str(reply).startswith((_NO_REPLY_MESSAGE, "LOADING ")):
+    if request.allow_partial and str(reply).startswith((_NO_REPLY_MESSAGE, "LOADING ")):
         return failure
     raise failure

@@ -19,9 +19,9 @@ from clustrio.extension import (
     Status,
     Value,
     command,
-    now,
-    protocol,
-    random,
+    now_ms,
+    random_generator,
+    resp_version,
     unchanged,
 )
 from clustrio.extension.unstable import size_of
@@ -110,7 +110,7 @@ def _declare_test_commands() -> None:
         return {
             b"set": SetReply([1, 2]),
             b"map": {"a": [True, None, 1.5, Error("no")]},
-            b"node": [now(), protocol(), random().randrange(1)],
+            b"node": [now_ms(), resp_version(), random_generator().randrange(1)],
             b"words": [*words],
         }[what]
 
@@ -238,7 +238,7 @@ def test_extension_state_is_isolated_between_nodes_in_different_threads() -> Non
         thread.start()
         thread.join()
         pile.numbers.append(1)
-        return protocol()
+        return resp_version()
 
     node, other = MemoryNode(), MemoryNode()
     node.call("HELLO", 3)

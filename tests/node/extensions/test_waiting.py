@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 
 import pytest
 
-from clustrio.extension import Change, Error, Key, Value, command, now, run_in_thread, watches
+from clustrio.extension import Change, Error, Key, Value, command, now_ms, run_in_thread, watches
 from clustrio.node.dispatch.session import Session
 from clustrio.node.extensions.work import DoneCallback, ShardRequest, SuspendedCommands, ThreadJob
 
@@ -62,7 +62,7 @@ def _declare_test_commands() -> None:
         """Catch an exception from a worker thread, and continue."""
         with pytest.raises(ZeroDivisionError):
             yield run_in_thread(int.__floordiv__, 1, 0)
-        return now() > 0
+        return now_ms() > 0
 
     @watches("seen:*")
     def note(change: Change) -> None:

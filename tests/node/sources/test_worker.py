@@ -35,7 +35,7 @@ def test_source_worker_supports_async_loader_and_writer() -> None:
     async def save(changes: dict[int, bytes | None]) -> None:
         written.append(changes)
 
-    source = SourceFunction(load, "user:{id}", ttl="1m", absent="2s", wait="1s")
+    source = SourceFunction(load, "user:{id}", ttl="1m", absent_ttl="2s", wait="1s")
     source.writer()(save)
     node = RecordingNode()
     with ExitStack() as stack:
@@ -59,7 +59,7 @@ def test_loader_error_message_is_hidden_unless_errors_are_shown() -> None:
     def load(id: int) -> str:
         raise LookupError("no such table: users")
 
-    source = SourceFunction(load, "user:{id}", ttl=1, absent=1, wait=1)
+    source = SourceFunction(load, "user:{id}", ttl=1, absent_ttl=1, wait=1)
     reasons = [
         MissingKeyLoader(RecordingNode(), [source], str, shows_errors=shown).load_key(
             b"user:7", b"token"
@@ -76,7 +76,7 @@ def test_saved_value_gets_short_ttl_if_ttl_function_raises() -> None:
     def load(id: int) -> str:
         return "1"
 
-    source = SourceFunction(load, "user:{id}", ttl=lambda text: int(text), absent=1, wait=1)
+    source = SourceFunction(load, "user:{id}", ttl=lambda text: int(text), absent_ttl=1, wait=1)
     source.writer()(lambda changes: None)
     node = RecordingNode()
     ChangeWriter(node, source, lambda result: result).save(
@@ -90,7 +90,7 @@ def test_saver_rejects_unmappable_keys_and_keeps_other_changes() -> None:
     def load(price: Decimal) -> str:
         return "1"
 
-    source = SourceFunction(load, "cost:{price}", ttl=1, absent=1, wait=1)
+    source = SourceFunction(load, "cost:{price}", ttl=1, absent_ttl=1, wait=1)
     node = RecordingNode()
     saver = ChangeWriter(node, source, lambda result: result)
     changes = [(b"cost:x", b"=1"), (b"cost:2.5", b"=2")]
@@ -104,7 +104,7 @@ def test_cache_reader_calls_loader_directly_if_node_is_unreachable() -> None:
     def load(id: int) -> str | None:
         return "Ann" if id == 7 else None
 
-    source = SourceFunction(load, "user:{id}", ttl=1, absent=1, wait=1)
+    source = SourceFunction(load, "user:{id}", ttl=1, absent_ttl=1, wait=1)
     with Cache("redis://127.0.0.1:1", timeout="10ms").blocking as cache:
         read = cache.reader(source)
         assert [read(7), read(8)] == ["Ann", None]

@@ -342,7 +342,7 @@ async def _measure_write_behind(cache: Cache, size: BenchmarkSize) -> Mapping[st
     async def written(key: int) -> int:
         return key
 
-    @written.writer(behind="1s", batch=500)
+    @written.writer(behind="1s", batch_size=500)
     async def save(changes: Mapping[int, int]) -> None:
         nonlocal batches
         batches += 1

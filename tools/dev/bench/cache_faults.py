@@ -104,7 +104,7 @@ async def local_copy_staleness_ms(url: str, changes: int) -> float:
             await _wait_for_local_copy(copied)
             await changed.invalidate(1)
             started_at = time.perf_counter()
-            while copied.copy_of((1,), {}) is not None:
+            while copied.local_copy((1,), {}) is not None:
                 await anyio.lowlevel.checkpoint()
             times.append(1000 * (time.perf_counter() - started_at))
     return sorted(times)[len(times) * 99 // 100]
@@ -122,7 +122,7 @@ async def staleness_after_hang_s(url: str, process_id: int) -> float:
         os.kill(process_id, signal.SIGSTOP)
         try:
             started_at = time.perf_counter()
-            while value.copy_of((1,), {}) is not None:  # noqa: ASYNC110 - there is no event
+            while value.local_copy((1,), {}) is not None:  # noqa: ASYNC110 - there is no event
                 await anyio.sleep(0.01)
             return time.perf_counter() - started_at
         finally:

@@ -38,7 +38,7 @@ class InMemoryShard(MemoryNode):
             job, done = self._jobs.pop()
             if isinstance(job, ThreadJob):
                 done(job.function(*job.arguments), None)
-            elif any(each.is_down for each in self._others) and not job.is_partial:
+            elif any(each.is_down for each in self._others) and not job.allow_partial:
                 done(None, _NO_RESPONSE_ERROR)
             else:
                 done([each.handle_shard_request(job) for each in self._others], None)
