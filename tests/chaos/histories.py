@@ -78,7 +78,7 @@ def fault_span(
 
 def make_history(
     operations: Sequence[Operation] = (),
-    finals: Sequence[FinalRead] = (),
+    final_reads: Sequence[FinalRead] = (),
     faults: Sequence[FaultSpan] = (),
     views: Sequence[ViewSpan] = (),
     promises: Promises | None = None,
@@ -94,7 +94,7 @@ def make_history(
         operations=list(operations),
         faults=list(faults),
         views=list(views),
-        finals=list(finals),
+        final_reads=list(final_reads),
     )
 
 

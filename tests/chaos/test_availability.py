@@ -132,7 +132,7 @@ def test_late_write_acknowledged_by_isolated_primary_is_violation() -> None:
     late = write_op("k", 2, 4000)
     assert late_minority_writes(make_history([early], faults=cut)) == []
     (finding,) = late_minority_writes(make_history([early, late], faults=cut))
-    assert finding.is_broken
+    assert finding.is_violation
     after = write_op("k", 3, 9500)
     assert late_minority_writes(make_history([after], faults=cut)) == []
 
@@ -147,11 +147,11 @@ def test_isolated_writes_limit_applies_only_if_primary_was_replaced() -> None:
 
 
 def test_convergence_checker_flags_diverged_replicas_and_unconverged_cluster() -> None:
-    run_history = make_history(finals=[final_read("k", [1], copies={"3": [1]})])
+    run_history = make_history(final_reads=[final_read("k", [1], copies={"3": [1]})])
     assert check_convergence(run_history) == []
-    run_history.finals.append(final_read("l", [1, 2], copies={"3": [1]}))
+    run_history.final_reads.append(final_read("l", [1, 2], copies={"3": [1]}))
     assert [finding.checker for finding in check_convergence(run_history)] == ["copies"]
-    run_history.converged_ms, run_history.complaint = None, "n1 sees nobody"
+    run_history.converged_ms, run_history.convergence_error = None, "n1 sees nobody"
     assert [finding.checker for finding in check_convergence(run_history)] == [
         "convergence",
         "copies",
@@ -167,10 +167,10 @@ def test_chaos_verdict_passes_clean_failover_and_reports_timings() -> None:
     verdict = judge(
         make_history(PASSING_OPERATIONS, [final_read("k", [1])], [fault_span("kill", 1100, 3000)])
     )
-    assert verdict.is_fine, verdict.broken
+    assert verdict.has_passed, verdict.violations
     assert verdict.exit_code == 0
-    assert verdict.figures.failover_s == (1.4,)
-    assert (verdict.figures.unavailable_s, verdict.figures.unavailable_mean_s) == (1.5, 0.5)
+    assert verdict.stats.failover_s == (1.4,)
+    assert (verdict.stats.unavailable_s, verdict.stats.unavailable_mean_s) == (1.5, 0.5)
 
 
 @pytest.mark.parametrize(
@@ -194,13 +194,13 @@ def test_chaos_verdict_fails_when_availability_limit_is_exceeded(
         promises,
     )
     verdict = judge(run_history)
-    assert [finding.text for finding in verdict.broken] == [words]
+    assert [finding.text for finding in verdict.violations] == [words]
     assert verdict.exit_code == 1
 
 
 def test_chaos_verdict_fails_run_without_any_acknowledged_write() -> None:
-    assert [finding.checker for finding in judge(make_history(STEADY_PROBES)).broken] == []
-    assert [finding.checker for finding in judge(make_history()).broken] == ["load"]
+    assert [finding.checker for finding in judge(make_history(STEADY_PROBES)).violations] == []
+    assert [finding.checker for finding in judge(make_history()).violations] == ["load"]
 
 
 def test_linearizability_violation_fails_run_only_if_plan_requires_it() -> None:
@@ -213,8 +213,8 @@ def test_linearizability_violation_fails_run_only_if_plan_requires_it() -> None:
         verdict = judge(
             make_history(operations, [final_read("r", 1, "register")], promises=promises)
         )
-        assert verdict.figures.not_linearizable_keys == 1
-        assert verdict.is_fine is not promised
+        assert verdict.stats.not_linearizable_keys == 1
+        assert verdict.has_passed is not promised
 
 
 def test_node_observer_span_lasts_from_first_reply_to_last_request() -> None:

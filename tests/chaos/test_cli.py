@@ -6,14 +6,14 @@ import pytest
 
 from clustrio.tools.__main__ import main as clustrio
 from clustrio.tools.laboratory.chaos.cli import main
-from clustrio.tools.laboratory.chaos.history import lines_of
+from clustrio.tools.laboratory.chaos.history import history_to_json_lines
 
 from .histories import final_read, make_history, write_op
 
 
 def write_history_file(path: Path, final_values: list[int]) -> Path:
     run_history = make_history([write_op("k", 1, 10)], [final_read("k", list(final_values))])
-    path.write_text("\n".join(lines_of(run_history)))
+    path.write_text("\n".join(history_to_json_lines(run_history)))
     return path
 
 

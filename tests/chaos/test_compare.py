@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from attrs import evolve
 
-from clustrio.tools.laboratory.chaos.cli import main, shipped_plans
+from clustrio.tools.laboratory.chaos.cli import builtin_plans, main
 from clustrio.tools.laboratory.chaos.compare import (
     CLUSTRIO_SERVER_NAME,
     COLUMNS,
@@ -98,7 +98,7 @@ def test_chaos_compare_row_mentions_long_machine_stall() -> None:
         (ROW, []),
         (evolve(ROW, lost=6), ["lost writes"]),
         (evolve(ROW, lost=6, acknowledged=200), []),
-        (evolve(ROW, lost_unexcused=1), ["unexplained losses"]),
+        (evolve(ROW, lost_unexplained=1), ["unexplained losses"]),
         (evolve(ROW, unavailable_s=2.1, split_brain_s=0.2), []),
         (evolve(ROW, unavailable_s=2.5, unavailable_mean_s=1.5), ["worst slot", "mean"]),
         (evolve(ROW, split_brain_s=0.5), ["split brain"]),
@@ -159,7 +159,7 @@ def test_quick_chaos_plan_is_shorter_but_keeps_fault_durations() -> None:
         5.0,
     )
     assert shorten_for_quick_run(PLAN) == PLAN
-    plans = [shorten_for_quick_run(each) for each in shipped_plans().values()]
+    plans = [shorten_for_quick_run(each) for each in builtin_plans().values()]
     assert estimate_s(plans, ["clustrio", "redis-server"], 1) < 14 * 60
 
 

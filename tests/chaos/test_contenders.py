@@ -33,19 +33,17 @@ def test_chaos_wait_mode_counts_only_writes_confirmed_by_replica() -> None:
         write_op("k", 3, 30),
     ]
     lost = make_history(writes, [final_read("k", [])])
-    assert judge(lost).figures.lost_writes == 3
-    stats = judge(mark_unreplicated_writes_unknown(lost)).figures
-    assert (stats.acknowledged_writes, stats.lost_writes, stats.unknown) == (1, 1, 2)
+    assert judge(lost).stats.lost_writes == 3
+    stats = judge(mark_unreplicated_writes_unknown(lost)).stats
+    assert (stats.acknowledged_writes, stats.lost_writes, stats.unknown_outcomes) == (1, 1, 2)
 
 
 def test_data_loss_table_sums_rounds_and_lists_servers_that_did_not_run() -> None:
     verdict = judge(
         make_history([write_op("k", 1, 10), write_op("k", 2, 20)], [final_read("k", [1])])
     )
-    stats = evolve(verdict.figures, stale_reads=3, not_linearizable_keys=1, checked_keys=5)
-    outcomes = [
-        RunOutcome(PLAN_NAME, "one", each, evolve(verdict, figures=stats)) for each in (0, 1)
-    ]
+    stats = evolve(verdict.stats, stale_reads=3, not_linearizable_keys=1, checked_keys=5)
+    outcomes = [RunOutcome(PLAN_NAME, "one", each, evolve(verdict, stats=stats)) for each in (0, 1)]
     failed = RunOutcome(PLAN_NAME, "other", 0, None, "it is not installed")
     rows = comparison_rows([*outcomes, failed])
     complaint = "did not run: it is not installed"

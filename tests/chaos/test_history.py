@@ -2,7 +2,11 @@
 
 import pytest
 
-from clustrio.tools.laboratory.chaos.history import HistoryError, lines_of, parse_history_untrusted
+from clustrio.tools.laboratory.chaos.history import (
+    HistoryError,
+    history_to_json_lines,
+    parse_history_untrusted,
+)
 
 from .histories import fault_span, final_read, make_history, probe_op, read_op, view_span, write_op
 
@@ -16,7 +20,7 @@ def test_chaos_history_round_trips_through_json_lines() -> None:
     )
     original.notes.append("something")
     original.stalled_ms = 12.5
-    assert parse_history_untrusted(lines_of(original)) == original
+    assert parse_history_untrusted(history_to_json_lines(original)) == original
 
 
 @pytest.mark.parametrize(

@@ -33,7 +33,7 @@ def failed_checkers(run_history: History) -> list[str]:
     return [
         f.checker
         for f in check_lost_writes(run_history, LossWindows(run_history)).findings
-        if f.is_broken
+        if f.is_violation
     ]
 
 
@@ -212,7 +212,7 @@ def test_write_lost_in_slot_migration_is_excused_only_if_participant_crashed() -
 
 
 @pytest.mark.parametrize(
-    ("tolerance", "in_window", "is_broken"),
+    ("tolerance", "in_window", "is_violation"),
     [
         ("none", True, True),
         ("none", False, True),
@@ -223,7 +223,7 @@ def test_write_lost_in_slot_migration_is_excused_only_if_participant_crashed() -
     ],
 )
 def test_lost_writes_setting_of_chaos_plan_decides_whether_loss_fails_run(
-    tolerance: str, in_window: bool, is_broken: bool
+    tolerance: str, in_window: bool, is_violation: bool
 ) -> None:
     faults = [fault_span("kill", 2000, 8000)] if in_window else []
     run_history = make_history(
@@ -233,7 +233,7 @@ def test_lost_writes_setting_of_chaos_plan_decides_whether_loss_fails_run(
         [PROMOTED_REPLICA_VIEW],
         Promises(lost_writes=tolerance),
     )
-    assert ("lost-writes" in failed_checkers(run_history)) == is_broken
+    assert ("lost-writes" in failed_checkers(run_history)) == is_violation
 
 
 def test_crash_excuses_losing_latest_writes_but_not_gap_in_middle() -> None:
@@ -249,7 +249,7 @@ REJECTED_WRITE = write_op("k", 2, 20, outcome=OUTCOME_FAIL)
 
 
 @pytest.mark.parametrize(
-    ("operations", "finals", "checker"),
+    ("operations", "final_reads", "checker"),
     [
         ([write_op("k", 1, 10), REJECTED_WRITE], [final_read("k", [1, 2])], "ghosts"),
         ([write_op("k", 1, 10)], [final_read("k", [1, 1])], "doubles"),
@@ -262,9 +262,9 @@ REJECTED_WRITE = write_op("k", 2, 20, outcome=OUTCOME_FAIL)
     ],
 )
 def test_checker_flags_ghost_duplicate_and_torn_writes_and_unreadable_keys(
-    operations: list[Operation], finals: list[FinalRead], checker: str
+    operations: list[Operation], final_reads: list[FinalRead], checker: str
 ) -> None:
-    assert failed_checkers(make_history(operations, finals)) == [checker]
+    assert failed_checkers(make_history(operations, final_reads)) == [checker]
 
 
 def test_lost_writes_confirmed_by_wait_are_counted_separately() -> None:

@@ -4,7 +4,7 @@ import json
 
 import pytest
 
-from clustrio.tools.laboratory.chaos.cli import load_plan, shipped_plans
+from clustrio.tools.laboratory.chaos.cli import builtin_plans, load_plan
 from clustrio.tools.laboratory.chaos.history import plan_to_dict
 from clustrio.tools.laboratory.chaos.plan import (
     DEFAULT_WORKLOADS,
@@ -137,7 +137,7 @@ def test_chaos_plan_with_invalid_json_is_rejected(text: str) -> None:
 
 
 def test_bundled_chaos_plans_load_and_have_descriptions() -> None:
-    plans = shipped_plans()
+    plans = builtin_plans()
     expected = {
         "kill", "pause", "partition-minority", "partition-majority", "one-way-link", "slow-link",
         "reshard", "reshard-kills", "full-restart", "disk-full", "jepsen", "smoke", "firewall",

@@ -1,4 +1,4 @@
-"""Tests for `clustrio chaos promise`: the plans that it runs, and when the durability guarantee
+"""Tests for `clustrio chaos durability`: the plans that it runs, and when the durability guarantee
 counts as met.
 """
 
@@ -41,15 +41,15 @@ def test_chaos_promise_fails_on_single_lost_write() -> None:
     ]
     killed, drawn = totals_by_scenario(runs)
     assert (killed.name, killed.runs, killed.acknowledged, killed.lost) == ("killed", 2, 4, 1)
-    assert not killed.is_kept
-    assert killed.complaints[0].startswith("killed, round 2: ")
-    assert (drawn.name, drawn.is_kept) == (RANDOM_PLANS_NAME, True)
-    assert json.loads(as_json([killed, drawn]))["is_kept"] is False
+    assert not killed.has_passed
+    assert killed.violations[0].startswith("killed, round 2: ")
+    assert (drawn.name, drawn.has_passed) == (RANDOM_PLANS_NAME, True)
+    assert json.loads(as_json([killed, drawn]))["has_passed"] is False
 
 
 def test_chaos_promise_fails_if_run_did_not_start() -> None:
     (tally,) = totals_by_scenario([RunOutcome("killed", "clustrio", 0, None, "no port is free")])
-    assert (tally.is_kept, tally.complaints) == (
+    assert (tally.has_passed, tally.violations) == (
         False,
         ("killed, round 1 did not run: no port is free",),
     )
@@ -68,8 +68,8 @@ def test_chaos_promise_command_passes_on_real_durable_cluster(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / "promise.json"
-    assert main(["promise", "killed", "--rounds", "1", "--json", str(path)]) == 0
+    assert main(["durability", "killed", "--rounds", "1", "--json", str(path)]) == 0
     assert "the guarantee held in 1 run" in capsys.readouterr().out
     (fault,) = json.loads(path.read_text())["faults"]
     assert fault["acknowledged"] > 0
-    assert main(["promise", "kiled"]) == 2
+    assert main(["durability", "kiled"]) == 2

@@ -24,7 +24,7 @@ def run_read_checker(run_history: History) -> ReadCheckResult:
 
 def stale_and_dirty_counts(run_history: History) -> tuple[int, int, int]:
     found = run_read_checker(run_history)
-    return found.stale, found.stale_unexcused, found.dirty
+    return found.stale, found.stale_unexplained, found.dirty
 
 
 @pytest.mark.parametrize(
@@ -72,14 +72,14 @@ def test_stale_read_from_isolated_former_primary_is_excused() -> None:
     cut = [fault_span("isolate", 3000, 9000)]
     run_history = make_history(operations, [final_read("k", [1])], cut, [view_span(3, 3900, 9000)])
     assert stale_and_dirty_counts(run_history) == (1, 0, 0)
-    assert not any(finding.is_broken for finding in run_read_checker(run_history).findings)
+    assert not any(finding.is_violation for finding in run_read_checker(run_history).findings)
     assert stale_and_dirty_counts(
         make_history(operations, [final_read("k", [1])], [], [view_span(3, 3900, 9000)])
     ) == (1, 1, 0)
 
 
 @pytest.mark.parametrize(
-    ("operations", "finals", "dirty", "checkers"),
+    ("operations", "final_reads", "dirty", "checkers"),
     [
         (
             [write_op("k", 1, 10, outcome=OUTCOME_FAIL), read_op("k", [1], 30)],
@@ -103,8 +103,8 @@ def test_stale_read_from_isolated_former_primary_is_excused() -> None:
     ],
 )
 def test_read_checker_flags_dirty_and_torn_reads(
-    operations: list[Operation], finals: list[FinalRead], dirty: int, checkers: list[str]
+    operations: list[Operation], final_reads: list[FinalRead], dirty: int, checkers: list[str]
 ) -> None:
-    found = run_read_checker(make_history(operations, finals))
+    found = run_read_checker(make_history(operations, final_reads))
     assert found.dirty == dirty
-    assert [finding.checker for finding in found.findings if finding.is_broken] == checkers
+    assert [finding.checker for finding in found.findings if finding.is_violation] == checkers

@@ -9,7 +9,7 @@ import pytest
 from attrs import evolve
 
 from clustrio.tools.laboratory.chaos.history import History
-from clustrio.tools.laboratory.chaos.page import DESKTOP_WIDTH, PHONE_WIDTH, html_page
+from clustrio.tools.laboratory.chaos.page import DESKTOP_WIDTH, PHONE_WIDTH, html_report
 from clustrio.tools.laboratory.chaos.report import (
     abbreviate_node_names,
     describe_fault,
@@ -54,8 +54,8 @@ def test_chaos_text_report_shows_plan_faults_lost_writes_and_verdict() -> None:
 def test_chaos_json_report_contains_verdict_stats_faults_and_plan() -> None:
     run_history = failover_history()
     report = json.loads(json_report(run_history, judge(run_history)))
-    assert report["is_fine"] is True
-    assert report["figures"]["lost_writes"] == 1
+    assert report["has_passed"] is True
+    assert report["stats"]["lost_writes"] == 1
     assert report["faults"][0]["nodes"] == [0]
     assert report["plan"]["name"] == "by-hand"
 
@@ -147,7 +147,7 @@ class TagBalanceChecker(HTMLParser):
 
 def test_chaos_html_report_is_self_contained_and_escapes_text() -> None:
     run_history = failover_history()
-    page = html_page(run_history, judge(run_history))
+    page = html_report(run_history, judge(run_history))
     tags = TagBalanceChecker()
     tags.feed(page)
     assert tags.open == []

@@ -12,7 +12,7 @@ from clustrio.tools.laboratory.chaos.cli import load_plan, main
 from clustrio.tools.laboratory.chaos.history import (
     WRITE,
     History,
-    lines_of,
+    history_to_json_lines,
     parse_history_untrusted,
 )
 from clustrio.tools.laboratory.chaos.plan import FaultPlan, Plan, Promises, WorkloadPlan
@@ -59,10 +59,10 @@ def test_chaos_run_without_faults_finds_no_violations(server: str | None, mix: b
     history = run_plan(plan, server=server, mix=mix)
     assert history.server == ("redis-server + clustrio" if mix else server or "clustrio")
     verdict = judge(history)
-    assert verdict.is_fine, verdict.broken
-    assert verdict.figures.lost_writes == 0
+    assert verdict.has_passed, verdict.violations
+    assert verdict.stats.lost_writes == 0
     assert {each.workload for each in history.operations} >= {"register", "set", "transaction"}
-    assert parse_history_untrusted(lines_of(history)) == history
+    assert parse_history_untrusted(history_to_json_lines(history)) == history
 
 
 @pytest.mark.parametrize("server", SERVERS)
@@ -73,11 +73,11 @@ def test_chaos_run_records_failover_and_downtime_after_primary_is_killed(
     plan = make_short_plan(load_plan("smoke"), 16.0, FaultPlan("kill", 2.0, 13.5, ("primary:1",)))
     history = run_plan(plan, server=server)
     verdict = judge(history)
-    assert verdict.is_fine, verdict.broken
+    assert verdict.has_passed, verdict.violations
     failover = verdict.failovers[0]
     assert (failover.fault, failover.node, failover.successor) == ("kill", 0, 3)
     assert failover.seconds > 0.7
-    assert verdict.figures.unavailable_s > 0.7
+    assert verdict.stats.unavailable_s > 0.7
     assert [fault.nodes for fault in history.faults] == [(0,)]
     (killed,) = history.faults
     while_down = [
@@ -95,7 +95,7 @@ def test_chaos_run_detects_lost_writes_when_all_nodes_crash() -> None:
     plan = make_short_plan(load_plan("smoke"), 4, FaultPlan("kill", 2.0, 0.2, ("all",)))
     plan = evolve(plan, workloads=(WorkloadPlan("append"), WorkloadPlan("register")))
     verdict = judge(run_plan(plan, server="redis-server"))
-    assert verdict.figures.lost_unexcused > 0
+    assert verdict.stats.lost_unexplained > 0
     assert verdict.exit_code == 1
 
 
@@ -106,7 +106,7 @@ def test_chaos_run_on_existing_cluster_discovers_nodes_and_applies_load() -> Non
     assert history.node_count == 3
     assert sorted(history.addresses) == sorted(cluster.addresses)
     assert sum(each.action == WRITE for each in history.operations) > 10
-    assert judge(history).figures.lost_writes == 0
+    assert judge(history).stats.lost_writes == 0
 
 
 def test_chaos_run_executes_plan_file_and_saves_history(
@@ -132,4 +132,4 @@ def test_fill_disk_fault_causes_misconf_errors_but_no_lost_writes(server: str | 
     history = run_plan(plan, server=server)
     errors = {each.error[:7] for each in history.operations if each.node in (0, -1)}
     assert "MISCONF" in errors
-    assert judge(history).figures.lost_writes == 0
+    assert judge(history).stats.lost_writes == 0

@@ -38,8 +38,8 @@ from .compare import (
     summarize_runs,
 )
 from .contenders import format_aligned_table
-from .history import History, HistoryError, lines_of, parse_history_untrusted
-from .page import html_page
+from .history import History, HistoryError, history_to_json_lines, parse_history_untrusted
+from .page import html_report
 from .plan import (
     FAULT_DESCRIPTIONS,
     WORKLOAD_DESCRIPTIONS,
@@ -59,7 +59,7 @@ DEFAULT_PLAN: Final = "smoke"
 ALL_PLANS: Final = "all"
 
 
-def shipped_plans() -> dict[str, Plan]:
+def builtin_plans() -> dict[str, Plan]:
     plans = {}
     for entry in sorted(resources.files(__package__).joinpath("plans").iterdir(), key=str):
         if entry.name.endswith(".toml"):
@@ -70,7 +70,7 @@ def shipped_plans() -> dict[str, Plan]:
 
 def load_plan(name: str) -> Plan:
     """Load a built-in plan by name, or a plan file. Raise BadPlanError on failure."""
-    plans = shipped_plans()
+    plans = builtin_plans()
     if name in plans:
         return plans[name]
     path = Path(name)
@@ -120,7 +120,7 @@ def make_parser() -> argparse.ArgumentParser:
     check.set_defaults(run=_check_history)
     _add_compare_arguments(commands.add_parser("compare", help="compare data loss between servers"))
     _add_promise_arguments(
-        commands.add_parser("promise", help="check that durable shards lose nothing")
+        commands.add_parser("durability", help="check that durable shards lose nothing")
     )
     return parser
 
@@ -164,7 +164,7 @@ def _add_promise_arguments(parser: argparse.ArgumentParser) -> None:
         "--rounds", type=int, default=20, help="rounds per fault (default: %(default)s)"
     )
     parser.add_argument(
-        "--drawn", type=int, default=50, help="number of random plans (default: %(default)s)"
+        "--random-plans", type=int, default=50, help="number of random plans (default: %(default)s)"
     )
     parser.add_argument(
         "--seed", type=int, default=1, help="first random seed (default: %(default)s)"
@@ -216,7 +216,7 @@ def main(arguments: Sequence[str]) -> int:
 def _list_plans_and_faults(options: argparse.Namespace) -> int:
     groups = (
         ("plans", {plan.name: f"{plan.about} ({plan.duration_s:g} s)" for plan in
-                   shipped_plans().values()}),
+                   builtin_plans().values()}),
         ("faults", FAULT_DESCRIPTIONS),
         ("workloads", WORKLOAD_DESCRIPTIONS),
     )  # fmt: skip
@@ -239,7 +239,7 @@ def _select_plan(options: argparse.Namespace) -> Plan:
     if options.plan is None and options.seed is not None:
         return _apply_plan_overrides(plan_from_seed(options.seed), options)
     if options.plan is None and not options.quiet:
-        others = ", ".join(name for name in shipped_plans() if name != DEFAULT_PLAN)
+        others = ", ".join(name for name in builtin_plans() if name != DEFAULT_PLAN)
         _print_progress(f"running the plan {DEFAULT_PLAN!r}; other plans: {others}")
     return _apply_plan_overrides(load_plan(options.plan or DEFAULT_PLAN), options)
 
@@ -303,22 +303,24 @@ def _check_history(options: argparse.Namespace) -> int:
 def _report_results(history: History, options: argparse.Namespace) -> int:
     # Save the history first, in case a checker fails.
     if options.record is not None:
-        options.record.write_text("\n".join(lines_of(history)) + "\n", encoding="utf-8")
+        options.record.write_text(
+            "\n".join(history_to_json_lines(history)) + "\n", encoding="utf-8"
+        )
     verdict = judge(history)
     if options.html is not None:
-        options.html.write_text(html_page(history, verdict), encoding="utf-8")
+        options.html.write_text(html_report(history, verdict), encoding="utf-8")
     if options.json:
         print(json_report(history, verdict))
     else:
         *report, result = text_report(history, verdict).splitlines()
         for line in report:
             print(_wrap_to_terminal(line, sys.stdout))
-        print(colorize(result, "green" if verdict.is_fine else "red", sys.stdout))
+        print(colorize(result, "green" if verdict.has_passed else "red", sys.stdout))
     return verdict.exit_code
 
 
 def _compare(options: argparse.Namespace) -> int:
-    names = shipped_plans() if options.plans == [ALL_PLANS] else options.plans
+    names = builtin_plans() if options.plans == [ALL_PLANS] else options.plans
     if not names:
         return _compare_writes(options)
     plans = [_apply_plan_overrides(load_plan(name), options) for name in names]
@@ -373,22 +375,24 @@ def _check_promise(options: argparse.Namespace) -> int:
     for name in names:
         if name not in known:
             raise BadPlanError(f"unknown fault {name!r}; choose from {', '.join(known)}")
-    total_s = promise.estimate_duration_s(names, options.rounds, options.drawn)
+    total_s = promise.estimate_duration_s(names, options.rounds, options.random_plans)
     _print_progress(f"about {_format_duration(total_s)}")
     outcomes = _collect_outcomes(
-        promise.run_all(names, options.rounds, options.drawn, options.seed, options.directory)
+        promise.run_all(
+            names, options.rounds, options.random_plans, options.seed, options.directory
+        )
     )
     tallies = promise.totals_by_scenario(outcomes)
     if options.json is not None:
         options.json.write_text(promise.as_json(tallies), encoding="utf-8")
     print(format_aligned_table([promise.TABLE_HEADER, *(each.cells() for each in tallies)]))
-    for complaint in (complaint for each in tallies for complaint in each.complaints):
+    for complaint in (complaint for each in tallies for complaint in each.violations):
         print(complaint)
-    is_kept = all(each.is_kept for each in tallies)
+    has_passed = all(each.has_passed for each in tallies)
     runs_text = format_count(len(outcomes), "run")
-    result = f"the guarantee {'held' if is_kept else 'was violated'} in {runs_text}"
-    print(colorize(result, "green" if is_kept else "red", sys.stdout))
-    return max(_worst_exit_code(outcomes), int(not is_kept))
+    result = f"the guarantee {'held' if has_passed else 'was violated'} in {runs_text}"
+    print(colorize(result, "green" if has_passed else "red", sys.stdout))
+    return max(_worst_exit_code(outcomes), int(not has_passed))
 
 
 def _format_duration(seconds: float) -> str:

@@ -15,12 +15,12 @@ import attrs
 from attrs import evolve, frozen
 
 from ...local.errors import LocalServerError
-from .history import History, lines_of
-from .page import comparison_page, html_page
+from .history import History, history_to_json_lines
+from .page import comparison_page, html_report
 from .plan import Plan, with_duration
 from .report import seconds
 from .run import LOAD_AFTER_RECOVERY_S, run_plan
-from .verdict import Judgement, RunStats, judge
+from .verdict import RunStats, Verdict, judge
 
 CLUSTRIO_SERVER_NAME: Final = "clustrio"
 #: The maximum duration of a plan with --quick.
@@ -56,8 +56,8 @@ class RunOutcome:
     plan: str
     server: str
     round_number: int
-    verdict: Judgement | None
-    complaint: str = ""
+    verdict: Verdict | None
+    error: str = ""
 
 
 @frozen
@@ -68,7 +68,7 @@ class ComparisonRow:
     server: str
     acknowledged: int
     lost: int
-    lost_unexcused: int
+    lost_unexplained: int
     lost_after_wait: int
     unavailable_s: float
     unavailable_mean_s: float
@@ -86,7 +86,7 @@ class ComparisonRow:
             shown = f"{middle:.2f} ({failovers[0]:.2f} to {failovers[-1]:.2f})"
         else:
             shown = seconds(failovers)
-        counts = (self.acknowledged, self.lost, self.lost_unexcused, self.lost_after_wait)
+        counts = (self.acknowledged, self.lost, self.lost_unexplained, self.lost_after_wait)
         times = (self.unavailable_s, self.unavailable_mean_s, self.split_brain_s)
         return [
             self.plan,
@@ -105,7 +105,7 @@ class ComparisonRow:
 
 def summarize_runs(outcomes: Sequence[RunOutcome]) -> ComparisonRow:
     """Summarize the runs of a plan on a server."""
-    stats = [each.verdict.figures for each in outcomes if each.verdict is not None]
+    stats = [each.verdict.stats for each in outcomes if each.verdict is not None]
 
     def total(of: Callable[[RunStats], int]) -> int:
         return sum(map(of, stats))
@@ -118,7 +118,7 @@ def summarize_runs(outcomes: Sequence[RunOutcome]) -> ComparisonRow:
         server=outcomes[0].server,
         acknowledged=total(lambda each: each.acknowledged_writes),
         lost=total(lambda each: each.lost_writes),
-        lost_unexcused=total(lambda each: each.lost_unexcused),
+        lost_unexplained=total(lambda each: each.lost_unexplained),
         lost_after_wait=total(lambda each: each.lost_after_wait),
         unavailable_s=middle(lambda each: each.unavailable_s),
         unavailable_mean_s=middle(lambda each: each.unavailable_mean_s),
@@ -132,8 +132,10 @@ def summarize_runs(outcomes: Sequence[RunOutcome]) -> ComparisonRow:
 def _format_promise_status(outcomes: Sequence[RunOutcome]) -> str:
     failed = [each for each in outcomes if each.verdict is None]
     if failed:
-        return f"did not run: {failed[0].complaint}"
-    broken = [each.verdict.broken for each in outcomes if each.verdict and each.verdict.broken]
+        return f"did not run: {failed[0].error}"
+    broken = [
+        each.verdict.violations for each in outcomes if each.verdict and each.verdict.violations
+    ]
     if not broken:
         return "kept"
     names = ", ".join(sorted({finding.checker for findings in broken for finding in findings}))
@@ -159,7 +161,7 @@ def describe_worse_metrics(rows: Sequence[ComparisonRow], server: str, other: st
         pairs = (
             ("lost writes", row.lost / max(row.acknowledged, 1),
              reference.lost / max(reference.acknowledged, 1), 0.0),
-            ("unexplained losses", row.lost_unexcused, reference.lost_unexcused, 0.0),
+            ("unexplained losses", row.lost_unexplained, reference.lost_unexplained, 0.0),
             ("unavailable, worst slot", row.unavailable_s, reference.unavailable_s, _RESOLUTION_S),
             ("unavailable, mean", row.unavailable_mean_s, reference.unavailable_mean_s,
              _RESOLUTION_S),
@@ -207,11 +209,11 @@ def as_json(outcomes: Sequence[RunOutcome], rows: Sequence[ComparisonRow]) -> st
             "plan": each.plan,
             "server": each.server,
             "round": each.round_number,
-            "complaint": each.complaint,
-            "figures": None if each.verdict is None else attrs.asdict(each.verdict.figures),
-            "broken": []
+            "error": each.error,
+            "stats": None if each.verdict is None else attrs.asdict(each.verdict.stats),
+            "violations": []
             if each.verdict is None
-            else [finding.text for finding in each.verdict.broken],
+            else [finding.text for finding in each.verdict.violations],
         }
         for each in outcomes
     ]
@@ -251,7 +253,7 @@ def compare(
     for number in range(rounds):
         for plan in plans:
             turn = number % len(servers)
-            found: dict[str, tuple[str, History, Judgement]] = {}
+            found: dict[str, tuple[str, History, Verdict]] = {}
             for server in (*servers[turn:], *servers[:turn]):
                 outcome, history = _run_once(plan, server, number, directory, run)
                 if history is not None and outcome.verdict is not None:
@@ -280,11 +282,11 @@ def _run_once(
     return RunOutcome(plan.name, server, number, verdict), history
 
 
-def _save_run(directory: Path, stem: str, history: History, verdict: Judgement) -> None:
+def _save_run(directory: Path, stem: str, history: History, verdict: Verdict) -> None:
     directory.mkdir(parents=True, exist_ok=True)
     contents: Mapping[str, str] = {
-        "jsonl": "\n".join(lines_of(history)) + "\n",
-        "html": html_page(history, verdict),
+        "jsonl": "\n".join(history_to_json_lines(history)) + "\n",
+        "html": html_report(history, verdict),
     }
     for suffix, text in contents.items():
         (directory / f"{stem}.{suffix}").write_text(text, encoding="utf-8")

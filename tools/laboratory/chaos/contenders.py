@@ -76,10 +76,10 @@ def comparison_rows(outcomes: Iterable[RunOutcome]) -> list[tuple[str, ...]]:
 
 
 def _row(name: str, runs: Sequence[RunOutcome]) -> tuple[str, ...]:
-    error_message = next((run.complaint for run in runs if run.verdict is None), "")
+    error_message = next((run.error for run in runs if run.verdict is None), "")
     if error_message:
         return name, f"did not run: {error_message}"
-    found = [run.verdict.figures for run in runs if run.verdict is not None]
+    found = [run.verdict.stats for run in runs if run.verdict is not None]
     lost = sum(each.lost_writes for each in found)
     acknowledged = sum(each.acknowledged_writes for each in found)
     stale = sum(each.stale_reads for each in found)

@@ -126,11 +126,11 @@ class History:
     #: How long the clients themselves stalled because the machine was busy.
     stalled_ms: float = 0.0
     #: The reason why the nodes didn't converge, if they didn't.
-    complaint: str = ""
+    convergence_error: str = ""
     operations: list[Operation] = Factory(list)
     faults: list[FaultSpan] = Factory(list)
     views: list[ViewSpan] = Factory(list)
-    finals: list[FinalRead] = Factory(list)
+    final_reads: list[FinalRead] = Factory(list)
     notes: list[str] = Factory(list)
 
     @property
@@ -146,7 +146,7 @@ class History:
         """
         return {
             final.key: final
-            for final in self.finals
+            for final in self.final_reads
             if final.is_known
             and (
                 self.converged_ms is not None
@@ -161,7 +161,7 @@ _RECORD_TYPES: Final[Mapping[str, tuple[type, str]]] = {
     "fault": (FaultSpan, "faults"),
     "view": (ViewSpan, "views"),
     "operation": (Operation, "operations"),
-    "final": (FinalRead, "finals"),
+    "final": (FinalRead, "final_reads"),
 }
 _HEADER_FIELDS: Final = (
     "server",
@@ -170,7 +170,6 @@ _HEADER_FIELDS: Final = (
     "load_end_ms",
     "converged_ms",
     "stalled_ms",
-    "complaint",
 )
 
 
@@ -190,9 +189,10 @@ def plan_to_dict(plan: Plan) -> dict[str, object]:
     return tables
 
 
-def lines_of(history: History) -> Iterator[str]:
+def history_to_json_lines(history: History) -> Iterator[str]:
     """Serialize a history as JSON lines."""
     head = {name: getattr(history, name) for name in _HEADER_FIELDS}
+    head["complaint"] = history.convergence_error
     yield json.dumps(
         {"record": "run", "plan": plan_to_dict(history.plan), "notes": history.notes, **head}
     )
@@ -224,6 +224,7 @@ def parse_history_untrusted(lines: Iterable[str]) -> History:
             fields = json.loads(line)
             name = fields.pop("record")
             if name == "run":
+                fields["convergence_error"] = fields.pop("complaint", "")
                 history = History(plan_from_dict(fields.pop("plan")), **fields)
                 continue
             if history is None:

@@ -9,7 +9,7 @@ from ..timeline.page import page, render_legend, render_table
 from .history import History
 from .report import describe_fault, describe_shape, headline, stats_rows
 from .timeline_svg import draw_timeline, timeline_end_ms
-from .verdict import Judgement
+from .verdict import Verdict
 
 DESKTOP_WIDTH: Final = 1100
 PHONE_WIDTH: Final = 366
@@ -17,12 +17,12 @@ DETAILED_WIDTH: Final = 3300
 FINDINGS_MAX: Final = 60
 
 
-def _findings_section(verdict: Judgement) -> str:
-    ordered = sorted(verdict.findings, key=lambda finding: not finding.is_broken)
+def _findings_section(verdict: Verdict) -> str:
+    ordered = sorted(verdict.findings, key=lambda finding: not finding.is_violation)
     if not ordered:
         return ""
     rows = [
-        (each.checker, "promise broken" if each.is_broken else "allowed by the plan", each.text)
+        (each.checker, "promise broken" if each.is_violation else "allowed by the plan", each.text)
         for each in ordered[:FINDINGS_MAX]
     ]
     rest = len(ordered) - FINDINGS_MAX
@@ -36,7 +36,7 @@ def _timeline_figure(history: History, end_ms: float | None = None) -> str:
 <div class="narrow">{narrow}</div>{render_legend(LEGEND)}</figure>"""
 
 
-def html_page(history: History, verdict: Judgement) -> str:
+def html_report(history: History, verdict: Verdict) -> str:
     plan = history.plan
     faults = [
         (f"{fault.start_ms / 1000:.2f} to {fault.end_ms / 1000:.2f} s", describe_fault(fault))
@@ -45,8 +45,8 @@ def html_page(history: History, verdict: Judgement) -> str:
     notes = "".join(f"<p>{escape(note)}</p>" for note in history.notes)
     promises = (
         '<p class="quiet">All guarantees of the plan held.</p>'
-        if verdict.is_fine
-        else f'<p class="wrong">A guarantee was violated: {escape(verdict.broken[0].text)}</p>'
+        if verdict.has_passed
+        else f'<p class="wrong">A guarantee was violated: {escape(verdict.violations[0].text)}</p>'
     )
     body = f"""<p>{escape(plan.about)}</p>{promises}
 <p class="quiet">Plan {escape(plan.name)} on {escape(history.server)}: {describe_shape(plan)}, node
@@ -55,13 +55,13 @@ timeout {plan.node_timeout_ms} ms, seed {plan.seed}</p>
 <details><summary>Detailed timeline</summary>
 <div class="scroll">{draw_timeline(history, DETAILED_WIDTH)}</div></details>
 {_findings_section(verdict)}
-<h2>Results</h2>{render_table(stats_rows(verdict.figures))}
+<h2>Results</h2>{render_table(stats_rows(verdict.stats))}
 <h2>Faults</h2>{render_table(faults)}
 {"<h2>Notes</h2>" + notes if notes else ""}"""
     return page(f"{plan.name} on {history.server}", headline(verdict), body)
 
 
-def comparison_page(runs: Sequence[tuple[str, History, Judgement]]) -> str:
+def comparison_page(runs: Sequence[tuple[str, History, Verdict]]) -> str:
     """Render runs of the same plan on several servers, using a common time scale."""
     plan = runs[0][1].plan
     end_ms = max(timeline_end_ms(history) for _, history, _ in runs)
@@ -70,6 +70,6 @@ def comparison_page(runs: Sequence[tuple[str, History, Judgement]]) -> str:
         f"{_timeline_figure(history, end_ms)}"
         for server, history, verdict in runs
     ]
-    times = [f"{verdict.figures.unavailable_s:.1f} s with {server}" for server, _, verdict in runs]
+    times = [f"{verdict.stats.unavailable_s:.1f} s with {server}" for server, _, verdict in runs]
     longest = f"Keys were unavailable for up to {' and '.join(times)}."
     return page(f"{plan.name}, compared", longest, f"<p>{escape(plan.about)}</p>{''.join(parts)}")

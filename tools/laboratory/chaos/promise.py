@@ -18,7 +18,7 @@ from .plan import FaultPlan, Plan, Promises, WorkloadPlan
 from .random_faults import plan_from_seed
 from .run import run_plan
 
-RANDOM_PLANS_NAME: Final = "drawn"
+RANDOM_PLANS_NAME: Final = "random"
 OPTIONS: Final[Mapping[str, str]] = {"appendonly": "yes", "cluster-durable": "yes"}
 #: The fraction of keys for which the linearizability check may be inconclusive.
 INCONCLUSIVE_SHARE_MAX: Final = 0.01
@@ -156,20 +156,25 @@ class ScenarioTotals:
     lost: int
     stale: int
     not_linearizable: int
-    undecided: int
-    checked: int
+    inconclusive_keys: int
+    checked_keys: int
     #: Descriptions of the violations, each naming its run.
-    complaints: tuple[str, ...]
+    violations: tuple[str, ...]
 
     @property
-    def is_kept(self) -> bool:
+    def has_passed(self) -> bool:
         """Whether the promise was kept."""
-        return not self.complaints and self.undecided <= INCONCLUSIVE_SHARE_MAX * self.checked
+        return (
+            not self.violations
+            and self.inconclusive_keys <= INCONCLUSIVE_SHARE_MAX * self.checked_keys
+        )
 
     def cells(self) -> tuple[str, ...]:
         """Return the cells of this table row."""
         counts = (self.runs, self.acknowledged, self.lost, self.stale)
-        return self.name, *(f"{n:,}" for n in (*counts, self.not_linearizable, self.undecided))
+        return self.name, *(
+            f"{n:,}" for n in (*counts, self.not_linearizable, self.inconclusive_keys)
+        )
 
 
 def totals_by_scenario(outcomes: Iterable[RunOutcome]) -> list[ScenarioTotals]:
@@ -183,7 +188,7 @@ def totals_by_scenario(outcomes: Iterable[RunOutcome]) -> list[ScenarioTotals]:
 
 
 def _sum_runs(name: str, runs: Sequence[RunOutcome]) -> ScenarioTotals:
-    stats = [run.verdict.figures for run in runs if run.verdict is not None]
+    stats = [run.verdict.stats for run in runs if run.verdict is not None]
     return ScenarioTotals(
         name=name,
         about=FAULT_SCENARIOS[name][0] if name in FAULT_SCENARIOS else "randomly generated faults",
@@ -192,9 +197,9 @@ def _sum_runs(name: str, runs: Sequence[RunOutcome]) -> ScenarioTotals:
         lost=sum(each.lost_writes for each in stats),
         stale=sum(each.stale_reads + each.dirty_reads for each in stats),
         not_linearizable=sum(each.not_linearizable_keys for each in stats),
-        undecided=sum(each.unknown_keys for each in stats),
-        checked=sum(each.checked_keys for each in stats),
-        complaints=tuple(filter(None, map(_describe_violation, runs))),
+        inconclusive_keys=sum(each.inconclusive_keys for each in stats),
+        checked_keys=sum(each.checked_keys for each in stats),
+        violations=tuple(filter(None, map(_describe_violation, runs))),
     )
 
 
@@ -203,11 +208,13 @@ def _describe_violation(run: RunOutcome) -> str:
         run.plan if run.plan not in FAULT_SCENARIOS else f"{run.plan}, round {run.round_number + 1}"
     )
     if run.verdict is None:
-        return f"{where} did not run: {run.complaint}"
-    return f"{where}: {run.verdict.broken[0].text}" if run.verdict.broken else ""
+        return f"{where} did not run: {run.error}"
+    return f"{where}: {run.verdict.violations[0].text}" if run.verdict.violations else ""
 
 
 def as_json(tallies: Sequence[ScenarioTotals]) -> str:
     """Format the tallies as JSON."""
-    rows = [{**attrs.asdict(each), "is_kept": each.is_kept} for each in tallies]
-    return json.dumps({"is_kept": all(each.is_kept for each in tallies), "faults": rows}, indent=1)
+    rows = [{**attrs.asdict(each), "has_passed": each.has_passed} for each in tallies]
+    return json.dumps(
+        {"has_passed": all(each.has_passed for each in tallies), "faults": rows}, indent=1
+    )

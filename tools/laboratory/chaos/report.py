@@ -10,7 +10,7 @@ from .checkers.availability import AvailabilityGap
 from .history import FaultSpan, History, node_name, plan_to_dict
 from .plan import Plan
 from .targets import CLIENTS_INDEX
-from .verdict import Judgement, RunStats
+from .verdict import RunStats, Verdict
 
 LISTED_FINDINGS_MAX: Final = 12
 
@@ -46,31 +46,31 @@ def seconds(values: Iterable[float]) -> str:
     return ", ".join(f"{value:.2f}" for value in values) or "–"
 
 
-def headline(verdict: Judgement) -> str:
+def headline(verdict: Verdict) -> str:
     """Summarize in two sentences what users of the cluster noticed."""
     outages = _outages(verdict.gaps)
     longest_s = max((end_ms - start_ms for start_ms, end_ms in outages), default=0.0) / 1000
-    stats = verdict.figures
+    stats = verdict.stats
     if outages:
         often = _FREQUENCY_LABELS.get(len(outages), f"{len(outages)} times")
         noticed = f"Some keys were unavailable {often}, for {longest_s:.1f} s"
         noticed += "" if len(outages) == 1 else " at most"
-    elif stats.refused or stats.unknown:
-        count = stats.refused + stats.unknown
+    elif stats.refused_operations or stats.unknown_outcomes:
+        count = stats.refused_operations + stats.unknown_outcomes
         noticed = f"{count:,} of {stats.operations:,} requests failed, none of them for long"
     else:
         noticed = "Your users noticed nothing"
-    if stats.unread_keys:
-        keys = "1 key" if stats.unread_keys == 1 else f"{stats.unread_keys:,} keys"
+    if stats.unreadable_keys:
+        keys = "1 key" if stats.unreadable_keys == 1 else f"{stats.unreadable_keys:,} keys"
         noticed += f". {keys} could not be read at the end"
         if not stats.lost_writes:
             return f"{noticed}, so writes may have been lost unnoticed."
     if not stats.lost_writes:
         return f"{noticed}. No acknowledged write was lost."
     lost = f"{stats.lost_writes:,} of {stats.acknowledged_writes:,} acknowledged writes were lost"
-    if stats.lost_unexcused:
+    if stats.lost_unexplained:
         return (
-            f"{noticed}. {lost}, {stats.lost_unexcused:,} of them not explained by asynchronous "
+            f"{noticed}. {lost}, {stats.lost_unexplained:,} of them not explained by asynchronous "
             "replication."
         )
     return f"{noticed}. {lost}, as asynchronous replication allows."
@@ -94,18 +94,18 @@ def _outages(gaps: Iterable[AvailabilityGap]) -> list[tuple[float, float]]:
 def stats_rows(stats: RunStats) -> list[tuple[str, str, str]]:
     """Return the name, value and explanation of each metric."""
     converged = "never" if stats.converged_s is None else f"{stats.converged_s:.2f} s"
-    linearizable_keys = stats.checked_keys - stats.not_linearizable_keys - stats.unknown_keys
+    linearizable_keys = stats.checked_keys - stats.not_linearizable_keys - stats.inconclusive_keys
     return [
         ("requests", f"{stats.operations:,}",
-         f"{stats.refused:,} refused, {stats.unknown:,} with an unknown outcome"),
+         f"{stats.refused_operations:,} refused, {stats.unknown_outcomes:,} with an unknown outcome"),
         ("lost writes", f"{stats.lost_writes:,} of {stats.acknowledged_writes:,}",
          "acknowledged, but missing at the end; "
-         f"{stats.lost_unexcused:,} not explained by asynchronous replication"),
+         f"{stats.lost_unexplained:,} not explained by asynchronous replication"),
         ("lost after WAIT", f"{stats.lost_after_wait:,}",
          "lost even though a replica had acknowledged them"),
         ("stale reads", f"{stats.stale_reads:,}",
          "missed an earlier acknowledged write; "
-         f"{stats.stale_unexcused:,} unexplained"),
+         f"{stats.stale_unexplained:,} unexplained"),
         ("dirty reads", f"{stats.dirty_reads:,}", "returned a write that was later lost"),
         ("consistent keys", f"{linearizable_keys:,} of {stats.checked_keys:,}",
          "the history of the key is linearizable"),
@@ -121,11 +121,11 @@ def stats_rows(stats: RunStats) -> list[tuple[str, str, str]]:
     ]  # fmt: skip
 
 
-def finding_lines(verdict: Judgement, limit: int = LISTED_FINDINGS_MAX) -> list[str]:
+def finding_lines(verdict: Verdict, limit: int = LISTED_FINDINGS_MAX) -> list[str]:
     """Format up to `limit` findings, with broken promises first."""
-    ordered = sorted(verdict.findings, key=lambda finding: not finding.is_broken)
+    ordered = sorted(verdict.findings, key=lambda finding: not finding.is_violation)
     lines = [
-        f"{'BROKEN ' if each.is_broken else 'allowed'} {each.checker}: {each.text}"
+        f"{'BROKEN ' if each.is_violation else 'allowed'} {each.checker}: {each.text}"
         for each in ordered[:limit]
     ]
     if len(ordered) > limit:
@@ -133,9 +133,9 @@ def finding_lines(verdict: Judgement, limit: int = LISTED_FINDINGS_MAX) -> list[
     return lines
 
 
-def text_report(history: History, verdict: Judgement) -> str:
+def text_report(history: History, verdict: Verdict) -> str:
     plan = history.plan
-    rows = stats_rows(verdict.figures)
+    rows = stats_rows(verdict.stats)
     name_width = max(len(name) for name, _, _ in rows)
     value_width = max(len(value) for _, value, _ in rows)
     lines = [
@@ -157,12 +157,12 @@ def text_report(history: History, verdict: Judgement) -> str:
         "",
         *(f"  {note}" for note in history.notes),
         *finding_lines(verdict),
-        "all guarantees held" if verdict.is_fine else "guarantees violated",
+        "all guarantees held" if verdict.has_passed else "guarantees violated",
     ]
     return "\n".join(lines)
 
 
-def json_report(history: History, verdict: Judgement) -> str:
+def json_report(history: History, verdict: Verdict) -> str:
     return json.dumps(
         {
             "plan": plan_to_dict(history.plan),

@@ -122,10 +122,10 @@ def _run_on_cluster(
         repaired_ms = recorder.now_ms()
         fault_runner.heal_all()
         _wait_for_convergence(plan, cluster, fault_runner, history)
-        if not history.complaint:
+        if not history.convergence_error:
             history.converged_ms = round(recorder.now_ms() - repaired_ms, 1)
         time.sleep(LOAD_AFTER_RECOVERY_S)
-    history.finals = trio.run(read_final_values, plan, node_addresses, load.workloads)
+    history.final_reads = trio.run(read_final_values, plan, node_addresses, load.workloads)
     return history
 
 
@@ -209,7 +209,7 @@ def _wait_for_convergence(
             time.sleep(_POLL_S)
         cluster.wait_for_ok(max(deadline_s - time.monotonic(), 0.5))
     except WaitTimeoutError as failure:
-        history.complaint = str(failure)
+        history.convergence_error = str(failure)
 
 
 # --- existing clusters ----------------------------------------------------------------------------
@@ -233,7 +233,7 @@ def run_on_addresses(
     with _running_load(load, history, recorder, progress):
         _sleep_until(plan.duration_s, recorder)
     history.converged_ms = 0.0
-    history.finals = trio.run(read_final_values, plan, node_addresses, load.workloads)
+    history.final_reads = trio.run(read_final_values, plan, node_addresses, load.workloads)
     return history
 
 

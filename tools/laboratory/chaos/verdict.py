@@ -34,16 +34,16 @@ class RunStats:
     """The figures of a run."""
 
     operations: int
-    refused: int
-    unknown: int
+    refused_operations: int
+    unknown_outcomes: int
     acknowledged_writes: int
     lost_writes: int
-    lost_unexcused: int
+    lost_unexplained: int
     lost_after_wait: int
     #: Keys that could not be read at the end, so that losses may be unnoticed.
-    unread_keys: int
+    unreadable_keys: int
     stale_reads: int
-    stale_unexcused: int
+    stale_unexplained: int
     dirty_reads: int
     split_brain_s: float
     #: The total length of the gaps in the worst shard.
@@ -54,7 +54,7 @@ class RunStats:
     failover_s: tuple[float, ...]
     owner_changes: int
     not_linearizable_keys: int
-    unknown_keys: int
+    inconclusive_keys: int
     checked_keys: int
     converged_s: float | None
     #: How long the test clients stalled. Gaps up to this length aren't significant.
@@ -62,31 +62,31 @@ class RunStats:
 
 
 @frozen
-class Judgement:
-    figures: RunStats
+class Verdict:
+    stats: RunStats
     findings: tuple[Finding, ...]
     gaps: tuple[AvailabilityGap, ...]
     failovers: tuple[ObservedFailover, ...]
     split_brains: tuple[tuple[float, float, int, int], ...]
 
     @property
-    def broken(self) -> list[Finding]:
+    def violations(self) -> list[Finding]:
         """The findings that break a promise."""
-        return [finding for finding in self.findings if finding.is_broken]
+        return [finding for finding in self.findings if finding.is_violation]
 
     @property
-    def is_fine(self) -> bool:
-        return not self.broken
+    def has_passed(self) -> bool:
+        return not self.violations
 
     @property
     def exit_code(self) -> int:
-        return EXIT_OK if self.is_fine else EXIT_GUARANTEE_VIOLATED
+        return EXIT_OK if self.has_passed else EXIT_GUARANTEE_VIOLATED
 
     def as_json(self) -> dict[str, object]:
-        return {"is_fine": self.is_fine, **attrs.asdict(self)}
+        return {"has_passed": self.has_passed, **attrs.asdict(self)}
 
 
-def judge(history: History) -> Judgement:
+def judge(history: History) -> Verdict:
     """Run all checkers."""
     windows = LossWindows(history)
     losses = check_lost_writes(history, windows)
@@ -100,15 +100,15 @@ def judge(history: History) -> Judgement:
     counts = count_outcomes(history)
     stats = RunStats(
         operations=sum(counts.values()),
-        refused=counts.get(OUTCOME_FAIL, 0),
-        unknown=counts.get(INFO, 0),
+        refused_operations=counts.get(OUTCOME_FAIL, 0),
+        unknown_outcomes=counts.get(INFO, 0),
         acknowledged_writes=losses.acknowledged,
         lost_writes=len(losses.losses),
-        lost_unexcused=losses.unexcused_count,
+        lost_unexplained=losses.unexcused_count,
         lost_after_wait=losses.lost_after_wait_count,
-        unread_keys=losses.unread_keys,
+        unreadable_keys=losses.unreadable_keys,
         stale_reads=reads.stale,
-        stale_unexcused=reads.stale_unexcused,
+        stale_unexplained=reads.stale_unexplained,
         dirty_reads=reads.dirty,
         split_brain_s=round(
             total_duration_s((start, end) for start, end, _, _ in split_brain_periods), 2
@@ -121,7 +121,7 @@ def judge(history: History) -> Judgement:
         not_linearizable_keys=sum(
             each is SearchResult.NOT_LINEARIZABLE for each in search_results.values()
         ),
-        unknown_keys=sum(each is SearchResult.UNKNOWN for each in search_results.values()),
+        inconclusive_keys=sum(each is SearchResult.UNKNOWN for each in search_results.values()),
         checked_keys=len(search_results),
         converged_s=None if history.converged_ms is None else round(history.converged_ms / 1000, 2),
         stalled_s=round(history.stalled_ms / 1000, 2),
@@ -135,7 +135,7 @@ def judge(history: History) -> Judgement:
         *_exceeded_limit_findings(history.plan.promises, stats),
         *_no_acknowledged_writes_findings(history, losses),
     ]
-    return Judgement(
+    return Verdict(
         stats, tuple(findings), tuple(gaps), tuple(failovers), tuple(split_brain_periods)
     )
 

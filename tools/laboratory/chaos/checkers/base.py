@@ -14,7 +14,7 @@ class Finding:
 
     checker: str
     #: Whether it breaks a promise of the plan.
-    is_broken: bool
+    is_violation: bool
     text: str
     at_ms: float | None = None
 
@@ -23,7 +23,7 @@ class Finding:
 class Anomaly:
     """One of many similar cases."""
 
-    is_broken: bool
+    is_violation: bool
     #: Cases of a group are reported together.
     group: str
     example: str
@@ -37,7 +37,7 @@ EXAMPLES_MAX: Final = 3
 def summarize_anomalies(checker: str, cases: Iterable[Anomaly]) -> list[Finding]:
     groups: dict[tuple[bool, str], list[Anomaly]] = {}
     for case in cases:
-        groups.setdefault((case.is_broken, case.group), []).append(case)
+        groups.setdefault((case.is_violation, case.group), []).append(case)
     findings = []
     for (is_bad, group), members in groups.items():
         members.sort(key=lambda case: case.at_ms)

@@ -13,11 +13,13 @@ def check_convergence(history: History) -> list[Finding]:
     """Compare the views of the nodes, then the data of replicas."""
     findings = []
     if history.converged_ms is None:
-        lines = history.complaint.splitlines() or ["the nodes never agreed on the cluster state"]
+        lines = history.convergence_error.splitlines() or [
+            "the nodes never agreed on the cluster state"
+        ]
         findings.append(Finding(NAME, True, " | ".join(lines[:8])))
     different = [
         (final.key, number, copy, final.value)
-        for final in history.finals
+        for final in history.final_reads
         for number, copy in final.copies.items()
         if final.is_known and copy != final.value
     ]

@@ -125,15 +125,15 @@ def _successor_states(
 def check_linearizability(history: History) -> dict[str, SearchResult]:
     """Check each register and counter key, treating the final state as a read."""
     answers = {}
-    finals = history.reliable_final_reads()
+    final_reads = history.reliable_final_reads()
     for key, group in group_by_key(
         o for o in history.operations if o.workload in MODEL_STEPS
     ).items():
         workload = group[0].workload
         operations = list(group)
-        if key in finals:
+        if key in final_reads:
             late_ms = max(o.end_ms for o in operations) + 1
-            value = finals[key].value
+            value = final_reads[key].value
             operations.append(
                 Operation("final", workload, READ, key, value, late_ms, late_ms + 1, OK)
             )

@@ -48,7 +48,7 @@ class LostWritesResult:
     findings: list[Finding] = Factory(list)
     acknowledged: int = 0
     #: Keys whose writes cannot be judged.
-    unread_keys: int = 0
+    unreadable_keys: int = 0
 
     @property
     def excused_count(self) -> int:
@@ -79,9 +79,9 @@ def elements_of(value: Value, workload: str) -> set[int]:
 def check_lost_writes(history: History, windows: LossWindows) -> LostWritesResult:
     """Compare acknowledged writes with the final data."""
     result = LostWritesResult()
-    finals = history.reliable_final_reads()
-    unread = [final.key for final in history.finals if final.key not in finals]
-    result.unread_keys = len(unread)
+    final_reads = history.reliable_final_reads()
+    unread = [final.key for final in history.final_reads if final.key not in final_reads]
+    result.unreadable_keys = len(unread)
     if unread:
         message = f"{len(unread)} keys could not be read at the end: {', '.join(unread[:5])}"
         result.findings.append(Finding(NAME, True, message))
@@ -89,8 +89,8 @@ def check_lost_writes(history: History, windows: LossWindows) -> LostWritesResul
         writes = acknowledged_writes(history, kind)
         result.acknowledged += len(writes)
         for key, group in group_by_key(writes).items():
-            if key in finals:
-                lost, lost_count = find_lost(group, finals[key])
+            if key in final_reads:
+                lost, lost_count = find_lost(group, final_reads[key])
                 found = [LostWrite(each, windows.window_for_write(each)) for each in lost]
                 # If it's ambiguous which write was lost, prefer one whose loss is allowed.
                 found.sort(key=lambda loss: loss.window is None)
@@ -98,9 +98,9 @@ def check_lost_writes(history: History, windows: LossWindows) -> LostWritesResul
     result.findings += summarize_anomalies(
         NAME, [_loss_as_anomaly(loss, history.plan.promises.lost_writes) for loss in result.losses]
     )
-    result.findings += _find_replication_gaps(history, result.losses, finals)
-    result.findings += _find_applied_rejected_writes(history, finals)
-    result.findings += _find_duplicates_and_torn_transactions(finals.values())
+    result.findings += _find_replication_gaps(history, result.losses, final_reads)
+    result.findings += _find_applied_rejected_writes(history, final_reads)
+    result.findings += _find_duplicates_and_torn_transactions(final_reads.values())
     return result
 
 
@@ -167,16 +167,16 @@ _LOSS_FINDERS_BY_WORKLOAD: Final = {
 
 
 def _find_replication_gaps(
-    history: History, losses: Iterable[LostWrite], finals: Mapping[str, FinalRead]
+    history: History, losses: Iterable[LostWrite], final_reads: Mapping[str, FinalRead]
 ) -> list[Finding]:
     """Find gaps. Replication is ordered, so a crash must lose all writes after a lost one."""
     findings = []
     writes = group_by_key(acknowledged_writes(history, *COLLECTION_WORKLOADS))
     for loss in losses:
         window, lost = loss.window, loss.operation
-        if window is None or window.reason != "crash" or lost.key not in finals:
+        if window is None or window.reason != "crash" or lost.key not in final_reads:
             continue
-        surviving = elements_of(finals[lost.key].value, lost.workload)
+        surviving = elements_of(final_reads[lost.key].value, lost.workload)
         for later in writes.get(lost.key, ()):
             is_same = later.node == lost.node and later.end_ms <= window.end_ms
             if is_same and later.start_ms > lost.end_ms and later.value in surviving:
@@ -187,7 +187,7 @@ def _find_replication_gaps(
 
 
 def _find_applied_rejected_writes(
-    history: History, finals: Mapping[str, FinalRead]
+    history: History, final_reads: Mapping[str, FinalRead]
 ) -> list[Finding]:
     """Find writes that were rejected but still took effect."""
     findings = []
@@ -198,16 +198,16 @@ def _find_applied_rejected_writes(
             or write.workload not in COLLECTION_WORKLOADS
         ):
             continue
-        final = finals.get(write.key)
+        final = final_reads.get(write.key)
         if final is not None and write.value in elements_of(final.value, write.workload):
             message = f"{write.key}: {write.value} was refused ({write.error}), but was applied"
             findings.append(Finding("ghosts", True, message, write.start_ms))
     return findings
 
 
-def _find_duplicates_and_torn_transactions(finals: Iterable[FinalRead]) -> list[Finding]:
+def _find_duplicates_and_torn_transactions(final_reads: Iterable[FinalRead]) -> list[Finding]:
     findings = []
-    for final in finals:
+    for final in final_reads:
         if final.workload not in ("append", "transaction") or not isinstance(final.value, list):
             continue
         lists = final.value if final.workload == "transaction" else [final.value]

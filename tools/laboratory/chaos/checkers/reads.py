@@ -21,7 +21,7 @@ DIRTY_READS_CHECKER: Final = "dirty-reads"
 @define
 class ReadCheckResult:
     stale: int = 0
-    stale_unexcused: int = 0
+    stale_unexplained: int = 0
     dirty: int = 0
     findings: list[Finding] = Factory(list)
     stale_cases: list[Anomaly] = Factory(list)
@@ -33,13 +33,13 @@ def check_reads(
 ) -> ReadCheckResult:
     """Check all successful reads."""
     result = ReadCheckResult()
-    finals = history.reliable_final_reads()
+    final_reads = history.reliable_final_reads()
     lost = {(loss.operation.key, loss.operation.value): loss for loss in losses.losses}
     groups = group_by_key(
         o for o in history.operations if o.workload in (*COLLECTION_WORKLOADS, "register")
     )
     for key, group in groups.items():
-        final = finals.get(key)
+        final = final_reads.get(key)
         writes = [o for o in group if o.action == WRITE and o.outcome == OK]
         refused = {o.value for o in group if o.action == WRITE and o.outcome == OUTCOME_FAIL}
         for read in group:
@@ -91,7 +91,7 @@ def _record_stale_read(
         # The newer value may have been lost as well, which a register cannot show at the end.
         window = windows.window_for_write(missed)
     result.stale += 1
-    result.stale_unexcused += window is None
+    result.stale_unexplained += window is None
     broken = is_promise_broken(history.plan.promises.stale_reads, is_excused=window is not None)
     reason = window.reason if window is not None else "unexplained"
     group = f"stale reads ({reason}), answered by {node_name(read.node)}"
