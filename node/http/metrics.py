@@ -106,16 +106,22 @@ _COUNTERS: Final[Mapping[str, tuple[str, str]]] = {
     "keyspace_misses": ("keyspace_misses_total", "Failed key lookups"),
     "compression_trainings": ("compression_trainings_total", "Dictionaries trained"),
     "compression_compressions": ("compression_compressions_total", "Attempts to compress a value"),
-    "compression_expansions": ("compression_expansions_total", "Compressed values expanded"),
+    "compression_decompressions": (
+        "compression_decompressions_total",
+        "Compressed values expanded",
+    ),
     "compression_rounds": ("compression_rounds_total", "Passes over all keys to compress values"),
-    "compression_thaws": ("compression_thaws_total", "Hot values stored uncompressed again"),
+    "compression_hot_decompressions": (
+        "compression_hot_decompressions_total",
+        "Hot values stored uncompressed again",
+    ),
     "compression_train_seconds": ("compression_train_seconds_total", "Time spent on training"),
     "compression_compress_seconds": (
         "compression_compress_seconds_total",
         "Time spent compressing values",
     ),
-    "compression_expand_seconds": (
-        "compression_expand_seconds_total",
+    "compression_decompress_seconds": (
+        "compression_decompress_seconds_total",
         "Time spent expanding values",
     ),
     "used_cpu_sys": ("cpu_sys_seconds_total", "System CPU time"),
@@ -130,8 +136,8 @@ _COUNTERS: Final[Mapping[str, tuple[str, str]]] = {
         "Promotions and restarts while a missing node may have had newer data",
     ),
     "cluster_plan_steps": ("cluster_plan_steps_total", "Planner steps taken by this node"),
-    "cluster_plan_given_up_slots": (
-        "cluster_plan_given_up_slots_total",
+    "cluster_plan_reassigned_slots": (
+        "cluster_plan_reassigned_slots_total",
         "Hash slots reassigned to this node without their keys",
     ),
     "cluster_stats_messages_sent": ("cluster_messages_sent_total", "Messages sent on the bus"),

@@ -175,11 +175,11 @@ def _compression_fields(context: NodeContext) -> Sequence[InfoField]:
         ("compression_trainings", compression.training_count),
         ("compression_rounds", compression.round_count),
         ("compression_compressions", codec.compressions),
-        ("compression_expansions", codec.expansions),
-        ("compression_thaws", codec.thaws),
+        ("compression_decompressions", codec.expansions),
+        ("compression_hot_decompressions", codec.thaws),
         ("compression_train_seconds", f"{compression.training_ns / 1e9:.6f}"),
         ("compression_compress_seconds", f"{codec.compressing_ns / 1e9:.6f}"),
-        ("compression_expand_seconds", f"{codec.expanding_ns / 1e9:.6f}"),
+        ("compression_decompress_seconds", f"{codec.expanding_ns / 1e9:.6f}"),
     ]
 
 

@@ -257,7 +257,7 @@ class NodePlanning:
             ("cluster_plan_pending", int(plan.state not in (PlanState.DONE, PlanState.OFF))),
             ("cluster_plan_blocked", int(plan.state is PlanState.BLOCKED)),
             ("cluster_plan_steps", self._host.step_count),
-            ("cluster_plan_given_up_slots", self._host.reassigned_slot_count),
+            ("cluster_plan_reassigned_slots", self._host.reassigned_slot_count),
             ("cluster_restore", "unknown" if self._planner.declaration is None else restore),
             ("cluster_set_aside_files", len(set_aside_sizes)),
             ("cluster_set_aside_bytes", sum(set_aside_sizes)),

@@ -207,7 +207,7 @@ def test_check_and_status_explain_why_durable_shard_refuses_writes(cluster: Loca
     shown = run_admin("top", first.address, "--json", "--count", 1).out
     rows = json.loads(shown.splitlines()[0])["nodes"]
     (top,) = (each for each in rows if each["slots"])
-    assert (top["durable"]["holder"], top["durable"]["members"]) == (first.address, 3)
+    assert (top["durable"]["lease_holder"], top["durable"]["members"]) == (first.address, 3)
     for node in others:
         node.kill()
     expected_text = "writes are refused: 2 of 3 copies are unavailable"

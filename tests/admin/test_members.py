@@ -131,7 +131,9 @@ def test_forget_removes_dead_node_from_all_members(cluster: LocalCluster, new_no
     new_node.kill()
     owner = run_admin("forget", address, cluster.nodes[1].node_id).assert_exit_code(1)
     assert "del-node" in owner.err
-    notified = run_admin("forget", address, met["id"], "--json").assert_exit_code().document["told"]
+    notified = (
+        run_admin("forget", address, met["id"], "--json").assert_exit_code().document["notified"]
+    )
     assert sorted(notified) == sorted(node.address for node in cluster.nodes)
     assert all(len(node.cluster_nodes()) == 3 for node in cluster.nodes)
 
@@ -190,7 +192,7 @@ def test_import_copies_or_moves_keys_from_standalone_server(flushed_cluster: Loc
         dry = run_admin(*args, "--dry-run", "--json").assert_exit_code().document
         assert (dry["source_keys"], dry["keys"]) == (500, 0)
         copied = run_admin(*args, "--copy", "--yes", "--json").assert_exit_code(1).document
-        assert copied["left_out"] == ["key:2"]
+        assert copied["skipped_keys"] == ["key:2"]
         assert copied["keys"] == 499
         assert busy.call("GET", "key:2") == b"another value"
         again = run_admin(*args, "--cluster-copy", "--cluster-replace", "--yes").assert_exit_code()

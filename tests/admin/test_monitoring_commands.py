@@ -48,7 +48,7 @@ def test_nodes_slots_and_top_commands_report_same_topology(cluster: LocalCluster
         .out.splitlines()
     )
     first, second, end = map(json.loads, lines)
-    assert end["looks"] == 2
+    assert end["samples"] == 2
     for sample in (first, second):
         assert sum(row["keys"] for row in sample["nodes"] if row["role"] == "primary") == 100
         assert all(row["memory_bytes"] > 0 for row in sample["nodes"])

@@ -68,7 +68,7 @@ def test_cli_follows_moved_redirect_unless_stay_is_given(run_cli: CliRunner) -> 
     assert run_cli("GET", SECOND_SHARD_KEY) == "1\n"
     assert run_cli("--no-raw", "GET", SECOND_SHARD_KEY) == '"1"\n'
     assert run_cli("--json", "GET", SECOND_SHARD_KEY) == '"1"\n'
-    assert run_cli("--stay", "GET", SECOND_SHARD_KEY, code=1).startswith("MOVED ")
+    assert run_cli("--no-redirects", "GET", SECOND_SHARD_KEY, code=1).startswith("MOVED ")
 
 
 def test_cli_prints_crossslot_hint_to_stderr_without_terminal(
@@ -100,7 +100,7 @@ def test_cli_keyspace_commands_cover_all_shards_or_warn(
         assert sorted(shell("--scan", "--count", "1").split()) == ["a", "b", "other"]
         assert shell("--json", "--scan", "--pattern", "a") == '"a"\n'
         assert "wrong number" in shell("KEYS", code=1)
-        for args in (["SCAN", "0"], ["--stay", "DBSIZE"], ["FLUSHALL"]):
+        for args in (["SCAN", "0"], ["--no-redirects", "DBSIZE"], ["FLUSHALL"]):
             assert main(["-p", shell.port, *args]) == 0
             assert ("only 1 of 2 shards" in capfd.readouterr().err) == (forwards == "no")
         cluster.nodes[1].kill()

@@ -109,7 +109,8 @@ def lose_shard(trial: ClusterUnderTest) -> None:
     assert trial.count_missing_keys(trial.keys) == len(trial.keys) - len(kept)
     if not trial.deployment.setup.is_durable:
         counts = [
-            int(each["cluster_plan_given_up_slots"]) for each in trial.info_of_all_nodes("cluster")
+            int(each["cluster_plan_reassigned_slots"])
+            for each in trial.info_of_all_nodes("cluster")
         ]
         assert sum(counts) == len(lost.line.slots)
     trial.fill()

@@ -63,7 +63,7 @@ def test_cluster_await_restore_rejects_clients_and_restores_only_once(
         "waiting for a restore"
         in admin("backup", backups, "--max-pause=60").assert_exit_code(1).err
     )
-    options = ("--if-awaited", "--replace", "--yes")
+    options = ("--if-waiting", "--replace", "--yes")
     admin("restore", str(tmp_path / "missing"), *options).assert_exit_code(1)
     admin("restore", backups, *options, "--dry-run").assert_exit_code()
     assert not deployment.are_ready()

@@ -100,7 +100,7 @@ def _in_sync_members_cell(row: Row) -> str:
     shard = row.get("durable")
     if not isinstance(shard, Mapping):
         return ""
-    return _NO_LEASE if shard["holder"] is None else f"{shard['copies']}/{shard['members']}"
+    return _NO_LEASE if shard["lease_holder"] is None else f"{shard['copies']}/{shard['members']}"
 
 
 def _committed_offset_cell(row: Row) -> str:
@@ -335,7 +335,7 @@ class Dashboard:
         """Return a warning line for each durable shard that is at risk."""
         shards = [shard for row in self.rows or () if isinstance(shard := row["durable"], Mapping)]
         return [
-            colorize_cell(str(shard["text"])[:width], "yellow" if shard["holder"] else "red")
+            colorize_cell(str(shard["text"])[:width], "yellow" if shard["lease_holder"] else "red")
             for shard in shards
             if shard["is_at_risk"]
         ]

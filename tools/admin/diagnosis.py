@@ -134,7 +134,7 @@ def find_problems(
     cluster: Cluster, shards: Sequence[DurableShard], *, with_stray_keys: bool = False
 ) -> list[Problem]:
     """Return all problems, most serious first. `shards` lists the durable shards."""
-    found = [_no_majority_problem(cluster, shard) for shard in shards if shard.holder is None]
+    found = [_no_majority_problem(cluster, shard) for shard in shards if shard.lease_holder is None]
     durable = {name for shard in shards for name in shard.nodes}
     found += [
         _unreachable_node_problem(cluster, node, durable)
@@ -164,7 +164,9 @@ def find_problems(
         found += _open_slot_problems(node)
     found += _disk_errors(cluster)
     found += _disagreement_problems(cluster)
-    found += _health_problems(cluster, is_explained=any(shard.holder is None for shard in shards))
+    found += _health_problems(
+        cluster, is_explained=any(shard.lease_holder is None for shard in shards)
+    )
     if with_stray_keys:
         found += _stray_key_problems(cluster, shards)
     return found
@@ -383,7 +385,7 @@ def _stray_key_problems(cluster: Cluster, shards: Sequence[DurableShard]) -> lis
     found = []
     opened = open_slots(cluster)
     # The primary of a durable shard rejects requests for its keys unless it holds the lease.
-    refusing = {name for shard in shards for name in shard.nodes if name != shard.holder}
+    refusing = {name for shard in shards for name in shard.nodes if name != shard.lease_holder}
     for node in cluster.primaries:
         if node.is_reachable and node.name not in refusing:
             counts = key_counts(node, node.line.slots.complement() - opened)

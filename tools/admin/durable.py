@@ -33,7 +33,7 @@ class DurableShard:
     """The observed state of a durable shard."""
 
     #: The node that holds the lease, which guarantees that no other node has been elected.
-    holder: str | None
+    lease_holder: str | None
     #: The reachable nodes, with the primary first.
     nodes: Sequence[str]
     term: int
@@ -45,7 +45,7 @@ class DurableShard:
     copies: int
     has_witness: bool
     #: Members that are reachable but are missing data.
-    behind: Sequence[str]
+    lagging_members: Sequence[str]
     held_replies: int
     #: Reachable replicas that should be members, but aren't.
     non_members: Sequence[str]
@@ -57,13 +57,13 @@ class DurableShard:
     def is_at_risk(self) -> bool:
         """Whether the shard is unavailable, or one more failure would make it so."""
         voters = self.members + self.has_witness
-        return self.holder is None or 2 * (self.copies + self.has_witness - 1) <= voters
+        return self.lease_holder is None or 2 * (self.copies + self.has_witness - 1) <= voters
 
     @property
     def text(self) -> str:
         """A description of the state in one or two sentences."""
         missing = self.members - self.copies
-        if self.holder is None:
+        if self.lease_holder is None:
             if self.takeover_candidate is not None:
                 return (
                     "writes are refused, and no primary can be elected: too many members may "
@@ -78,7 +78,7 @@ class DurableShard:
                 f"writes are refused: {unavailable_text}. "
                 "No data is lost: restart the missing nodes"
             )
-        text = f"{self.holder} holds the lease, writes up to {self.committed_offset:,} are "
+        text = f"{self.lease_holder} holds the lease, writes up to {self.committed_offset:,} are "
         text += "committed, and "
         if not missing:
             text += (
@@ -91,9 +91,11 @@ class DurableShard:
                 f"{self.copies} of {format_count(self.members, 'copy')} "
                 f"{_is_or_are(self.copies)} in sync"
             )
-            unavailable = missing - len(self.behind)
+            unavailable = missing - len(self.lagging_members)
             reasons = (
-                [f"{_join_names(self.behind)} {_lag_phrase(self.behind)}"] if self.behind else []
+                [f"{_join_names(self.lagging_members)} {_lag_phrase(self.lagging_members)}"]
+                if self.lagging_members
+                else []
             )
             reasons += (
                 [f"{unavailable} {_is_or_are(unavailable)} unavailable"] if unavailable > 0 else []
@@ -155,14 +157,16 @@ def _summarize_shard(group: Sequence[ObservedNode]) -> DurableShard:
         and 2 * eligible_voters <= members + has_witness
     )
     return DurableShard(
-        holder=None if holder is None else holder.name,
+        lease_holder=None if holder is None else holder.name,
         nodes=[node.name for node in nodes],
         term=newest.number("durable_term"),
         committed_offset=committed,
         members=members,
         copies=min(members, len(voters)) if holder is None else holder.number("durable_copies"),
         has_witness=has_witness,
-        behind=[node.name for node in voters if node is not holder and _is_behind(node, committed)],
+        lagging_members=[
+            node.name for node in voters if node is not holder and _is_behind(node, committed)
+        ],
         held_replies=0 if holder is None else holder.number("durable_held_replies"),
         non_members=[
             node.name

@@ -61,9 +61,9 @@ def make_parser() -> argparse.ArgumentParser:
         "-c",
         dest="cluster",
         action="store_true",
-        help="follow redirects (always on unless --stay is given)",
+        help="follow redirects (always on unless --no-redirects is given)",
     )
-    add("--stay", action="store_true", help="don't follow redirects to other nodes")
+    add("--no-redirects", action="store_true", help="don't follow redirects to other nodes")
     add(
         "-x",
         dest="reads_last",
@@ -149,7 +149,7 @@ def _run_session(address: Address, access: ConnectionOptions, options: argparse.
         access,
         protocol=options.protocol or (3 if options.json else 2),
         database=options.database,
-        follows_redirects=not options.stay,
+        follows_redirects=not options.no_redirects,
         notify=print_notice,
     )
     output_format = "json" if options.json else "raw" if options.raw else "pretty"

@@ -54,7 +54,7 @@ def call(client: ClusterConnection, args: Sequence[bytes]) -> tuple[TypedReply, 
 
 
 def scan(client: ClusterConnection, options: Sequence[bytes]) -> Iterator[TypedReply]:
-    """Yield the keys of all shards, or of this node if it's standalone or `--stay` is set.
+    """Yield the keys of all shards, or of this node if it's standalone or `--no-redirects` is set.
 
     If a node returns an error, yield it as the last item.
     """

@@ -142,7 +142,7 @@ def _as_json(report: AofReport) -> dict[str, object]:
     return {
         "file": str(report.path),
         "bytes": report.size_bytes,
-        "good_bytes": report.good_bytes,
+        "valid_bytes": report.good_bytes,
         "snapshot": report.has_snapshot,
         "commands": dict(report.commands.most_common()),
         "replication_id": report.position and report.position.identity.decode("latin-1"),

@@ -214,7 +214,7 @@ def _finish_json(
         "trailing_bytes": trailing_bytes,
         "valid": failure is None,
         "error": failure and {"offset": failure.offset, "reason": failure.reason},
-        "facts": collector.metadata,
+        "metadata": collector.metadata,
         "functions": collector.functions,
         "modules": collector.modules,
         "key_count": collector.key_count,

@@ -46,7 +46,7 @@ tests:
         values: 0x80
       - series: redis_cluster_size{job="c", instance="new"}
         values: 0x80
-      - series: redis_cluster_plan_given_up_slots_total{job="c", instance="a"}
+      - series: redis_cluster_plan_reassigned_slots_total{job="c", instance="a"}
         values: 0x80
       - series: redis_failed_assertions_total{job="c", instance="a"}
         values: 0x80
@@ -94,7 +94,7 @@ tests:
         values: 0x80
       - series: redis_cluster_size{job="c", instance="a"}
         values: 3x80
-      - series: redis_cluster_plan_given_up_slots_total{job="c", instance="a"}
+      - series: redis_cluster_plan_reassigned_slots_total{job="c", instance="a"}
         values: 5461x80
       - series: redis_failed_assertions_total{job="c", instance="a"}
         values: 1x80

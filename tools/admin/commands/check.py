@@ -50,7 +50,7 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
         f"{format_count(len(cluster.replicas), 'replica')}, {covered:,} of 16,384 slots covered"
     )
     for shard in shards:
-        if shard.holder is not None:
+        if shard.lease_holder is not None:
             screen.print_result(f"  durable: {shard.text}", "yellow" if shard.is_at_risk else "")
     for node, job in jobs:
         screen.print_result(

@@ -96,7 +96,7 @@ def json_fields(reference: Member, found: Mapping[Member, list[Difference]]) -> 
             "node": node.name,
             "kind": each.kind,
             "name": each.name,
-            "wanted": None if each.wanted is None else each.format_value(each.wanted),
+            "expected": None if each.wanted is None else each.format_value(each.wanted),
             "found": None if each.found is None else each.format_value(each.found),
         }
         for node, different in found.items()

@@ -57,7 +57,7 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
             )
         if slots and not options.dry_run:
             screen.print_result(f"next: reassign its {slots} with: {cluster.command('fix')}")
-        fields = {"dry_run": options.dry_run, "id": node_id, "told": others}
+        fields = {"dry_run": options.dry_run, "id": node_id, "notified": others}
         return CommandResult(True, fields)
 
 

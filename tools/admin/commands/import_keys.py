@@ -153,7 +153,7 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
         "source": str(source.address),
         "source_keys": total,
         "keys": importer.imported_count,
-        "left_out": importer.busy,
+        "skipped_keys": importer.busy,
     }
     return CommandResult(not importer.busy, fields)
 

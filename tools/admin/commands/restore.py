@@ -74,7 +74,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--allow-empty", action="store_true", help="accept a backup that contains no keys"
     )
     parser.add_argument(
-        "--if-awaited",
+        "--if-waiting",
         action="store_true",
         help="do nothing unless the cluster is waiting for a restore (cluster-await-restore)",
     )
@@ -85,7 +85,7 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
     *seed, source = options.address
     if not seed:
         raise UsageError("the cluster's HOST:PORT and a backup directory or file are required")
-    if options.if_awaited:
+    if options.if_waiting:
         # Check this first: the backup may be long gone when a deployment script runs again.
         with Cluster(seed_address(seed), parse_connection_options(options)) as cluster:
             if not _is_awaiting_restore(cluster):
@@ -104,7 +104,7 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
             Cluster(seed_address(seed), parse_connection_options(options))
         )
         owners = require_stable_slot_owners(cluster, "to receive keys")
-        is_awaiting_restore = options.if_awaited or _is_awaiting_restore(cluster)
+        is_awaiting_restore = options.if_waiting or _is_awaiting_restore(cluster)
         restorer = _Restorer(
             owners, snapshots, exit_stack, options, screen, is_awaited=is_awaiting_restore
         )

@@ -45,7 +45,7 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
             screen.print_result(
                 failure or f"{node.name}: {text} ms{save_warning}", "red" if failure else ""
             )
-            rows.append({"address": node.name, "error": failure, "kept": is_saved})
+            rows.append({"address": node.name, "error": failure, "saved": is_saved})
     return CommandResult(is_ok, {"timeout_ms": int(text), "nodes": rows})
 
 

@@ -43,7 +43,7 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
             from .watch import find_control_client
 
             view = LiveView(cluster, options.interval, find_control_client(cluster.seed))
-            return CommandResult(True, {"looks": view.run(options.count)})
+            return CommandResult(True, {"samples": view.run(options.count)})
         limit = options.count or (1 if not screen.is_json else None)
         for sample_count in itertools.count(1):
             rows = sample_node_rows(cluster, samples)
@@ -61,4 +61,4 @@ def run(options: argparse.Namespace, screen: Screen) -> CommandResult:
                 break
             time.sleep(options.interval)
             cluster.refresh()
-    return CommandResult(True, {"looks": sample_count})
+    return CommandResult(True, {"samples": sample_count})

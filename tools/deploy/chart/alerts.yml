@@ -126,7 +126,7 @@ groups:
           summary: "The plan needs an operator on {{ $value }} of the nodes"
           description: Run CLUSTER PLAN on a node with redis_cluster_plan_blocked to see what to do.
       - alert: ClustrioShardGivenUp
-        expr: redis_cluster_plan_given_up_slots_total > 0
+        expr: redis_cluster_plan_reassigned_slots_total > 0
         labels:
           severity: warning
         annotations:

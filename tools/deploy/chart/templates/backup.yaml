@@ -21,7 +21,7 @@ spec:
 {{- end }}
 {{- with .Values.restore.from }}
 {{- /* --replace lets a retry overwrite the keys of a failed attempt. No client can have written yet. */}}
-{{- $args := list . "--if-awaited" "--replace" "--yes" }}
+{{- $args := list . "--if-waiting" "--replace" "--yes" }}
 {{- $template := include "clustrio.job" (dict "root" $ "verb" "restore" "args" $args "waits" true) }}
 ---
 # This can't be a post-install hook: Helm would first wait for the pods, which aren't ready until
