@@ -37,7 +37,7 @@ FAULT_FREE_OPTIONS: Final[Mapping[str, object]] = {
     "loss_percent": 0,
     "reports_unreachable": True,
     "announces_address": False,
-    "through_wire": False,
+    "uses_wire_format": False,
     "replication_lag_ms": 0,
     "full_sync_ms": 0,
 }

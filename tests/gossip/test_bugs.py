@@ -41,7 +41,7 @@ def update_with_unclaimed_slots() -> bool:
     return bool(bitmap_to_mask(send.message.slots) & 1)
 
 
-def keep_unclaimed_mark() -> bool:
+def keep_slot_unclaimed_after_setslot() -> bool:
     world = formed_cluster()
     sim = world.sims["C"]
     # Node A briefly stopped claiming a slot. Then the slot is moved from A to C.
@@ -57,7 +57,7 @@ def keep_unclaimed_mark() -> bool:
     return not sim.myself.slot_mask & 1
 
 
-def collide_by_id_only() -> bool:
+def resolve_collision_by_id_only() -> bool:
     world = formed_cluster()
     sim = world.sims["A"]
     peer = sim.view_of("B")
@@ -196,7 +196,7 @@ def no_backoff() -> bool:
     return world.sims["A"].core.state.next_link_id - before > 60
 
 
-def never_arm_ping() -> bool:
+def never_suspect_unpinged_peer() -> bool:
     world = formed_cluster()
     world.run_until(lambda: world.sims["A"].view_of("F").ping_sent_at is None)
     world.kill("F")
@@ -287,7 +287,7 @@ def serves_too_early(world: World, sim: SimNode) -> bool:
     return world.run_until(lambda: sim.core.state.is_ok) < TIMEOUT_MS - 200
 
 
-def rejoin_at_once() -> bool:
+def rejoin_immediately() -> bool:
     return serves_too_early(*isolated_primary())
 
 
@@ -300,7 +300,7 @@ def trust_old_promises() -> bool:
     return serves_too_early(world, sim)
 
 
-def serve_empty() -> bool:
+def serve_after_empty_restart() -> bool:
     world = formed_cluster()
     world.kill("A")
     world.sims["A"].own_offset = 0
@@ -355,14 +355,14 @@ def suspect_despite_link() -> bool:
     return bool(kill_and_run_briefly(world).events(events.NodeSuspected))
 
 
-def suspect_beside_redis() -> bool:
+def suspect_early_in_mixed_cluster() -> bool:
     world = fast_failover_cluster()
     world.sims["F"].configure(suspect_on_refusal=False)
     world.run(TIMEOUT_MS)
     return bool(kill_and_run_briefly(world, "A").events(events.NodeSuspected))
 
 
-def suspect_the_awaited() -> bool:
+def suspect_restarting_node_early() -> bool:
     return bool(
         kill_and_run_briefly(fast_failover_cluster(prefers_restart=True), "A").events(
             events.NodeSuspected
@@ -370,29 +370,29 @@ def suspect_the_awaited() -> bool:
     )
 
 
-def suspect_into_minority() -> bool:
+def suspect_early_despite_quorum_loss() -> bool:
     return not kill_and_run_briefly(fast_failover_cluster(), "A", "B").sims["C"].core.state.is_ok
 
 
-def serve_while_rejected() -> bool:
+def serve_behind_rejecting_firewall() -> bool:
     world = fast_failover_cluster()
     world.reject("A", *"BCDEF", both=True)
     assert kill_and_run_briefly(world).sims["D"].myself.is_primary
     return world.sims["A"].core.state.is_ok
 
 
-def keep_early_failure() -> bool:
+def keep_fail_flag_after_restart() -> bool:
     world = kill_and_run_briefly(fast_failover_cluster(0), "A")
     assert world.sims["B"].view_of("A").is_failed
     world.start("A")
     return kill_and_run_briefly(world).sims["B"].view_of("A").is_failed
 
 
-def stop_cluster_early() -> bool:
+def early_fail_takes_cluster_down() -> bool:
     return not kill_and_run_briefly(fast_failover_cluster(0), "A").sims["B"].core.state.is_ok
 
 
-def elect_early_from_behind() -> bool:
+def promote_lagging_replica_early() -> bool:
     world = fast_failover_cluster(timeout_ms=4 * TIMEOUT_MS)
     # D receives heartbeats, but no data.
     world.sims["D"].primary_ip = "10.9.9.9"
@@ -401,7 +401,7 @@ def elect_early_from_behind() -> bool:
     return kill_and_run_briefly(world, "A").sims["D"].myself.is_primary
 
 
-def give_up_replica_early() -> bool:
+def serve_before_replica_returns() -> bool:
     world = fast_failover_cluster()
     world.kill("D")
     world.kill("A")
@@ -418,7 +418,7 @@ def refusal_ends_promise() -> bool:
     return bool(kill_and_run_briefly(world).events(events.VoteGranted))
 
 
-def promise_needs_silence() -> bool:
+def old_promise_forces_full_timeout() -> bool:
     world = fast_failover_cluster()
     world.kill("A")
     world.start("A")

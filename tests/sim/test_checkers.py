@@ -46,7 +46,7 @@ from clustrio.tools.laboratory.sim.writes import Write
 
 FAULT_FREE_OPTIONS = {
     "faults": (),
-    "stays_calm": True,
+    "skips_faults": True,
     "primary_count": 3,
     "node_count": 9,
     "node_timeout_ms": 1_000,
@@ -54,7 +54,7 @@ FAULT_FREE_OPTIONS = {
     "latency_ms": 1,
     "jitter_ms": 0,
     "loss_percent": 0,
-    "through_wire": False,
+    "uses_wire_format": False,
     "ping_interval_ms": 500,
 }
 

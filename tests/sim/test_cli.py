@@ -1,4 +1,4 @@
-"""`clustrio` and `clustrio sim`: arguments, exit codes, replay and `--picture` output."""
+"""`clustrio` and `clustrio sim`: arguments, exit codes, replay and `--timeline` output."""
 
 import re
 import xml.etree.ElementTree as ElementTree
@@ -10,7 +10,16 @@ from clustrio import __version__
 from clustrio.tools.__main__ import main
 from clustrio.tools.laboratory.sim.parallel import parse_seed
 
-QUICK_RUN_ARGS = ["--timeout-ms", "500", "--faults", "none", "--kill-share", "0.3", "--nodes", "6"]
+QUICK_RUN_ARGS = [
+    "--timeout-ms",
+    "500",
+    "--faults",
+    "none",
+    "--kill-fraction",
+    "0.3",
+    "--nodes",
+    "6",
+]
 
 
 def test_version_option_prints_version(capsys: pytest.CaptureFixture[str]) -> None:
@@ -31,9 +40,9 @@ def test_help_lists_the_subcommands(capsys: pytest.CaptureFixture[str]) -> None:
         ["sim", "gossip", "--faults", "earthquake"],
         ["sim", "gossip", "--bug", "none-such"],
         ["sim", "gossip", "--nodes", "2"],
-        ["sim", "gossip", "--kill-share", "2"],
+        ["sim", "gossip", "--kill-fraction", "2"],
         ["sim", "gossip", "--runs", "2", "--trace"],
-        ["sim", "gossip", "--picture", "run.png"],
+        ["sim", "gossip", "--timeline", "run.png"],
         ["sim", "gossip", "--no-such-option"],
     ],
 )
@@ -77,7 +86,7 @@ def test_sim_gossip_exits_with_code_1_on_safety_violation(
 def test_sim_gossip_exits_with_code_3_on_liveness_violation(
     capsys: pytest.CaptureFixture[str],
 ) -> None:
-    arguments = ["--seed", "3", "--faults", "reshard", "--bug", "keep_unclaimed_mark"]
+    arguments = ["--seed", "3", "--faults", "reshard", "--bug", "keep_slot_unclaimed_after_setslot"]
     assert main(["sim", "gossip", *arguments]) == 3
     assert "STUCK in phase liveness" in capsys.readouterr().out
 
@@ -98,7 +107,7 @@ def test_sim_gossip_picture_is_self_contained_svg_or_html(
     suffix: str, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     path = tmp_path / f"run{suffix}"
-    assert main(["sim", "gossip", "--seed", "4", *QUICK_RUN_ARGS, "--picture", str(path)]) == 0
+    assert main(["sim", "gossip", "--seed", "4", *QUICK_RUN_ARGS, "--timeline", str(path)]) == 0
     capsys.readouterr()
     text = path.read_text()
     start = text.index("<svg xmlns")

@@ -10,7 +10,7 @@ from clustrio.tools.laboratory.sim.run import Run
 from clustrio.tools.laboratory.sim.swarm import draw
 
 SEED = 5
-SHORT_RUN_OPTIONS = {"safety_ms": 3_000, "node_timeout_ms": 500, "kill_share": 0.0}
+SHORT_RUN_OPTIONS = {"safety_ms": 3_000, "node_timeout_ms": 500, "kill_fraction": 0.0}
 
 
 def digest_of(seed: int, **fixed: object) -> str:
@@ -32,7 +32,7 @@ def test_different_seed_gives_different_gossip_simulation() -> None:
 
 @pytest.mark.slow
 def test_serializing_bus_messages_does_not_change_gossip_simulation() -> None:
-    assert digest_of(SEED, through_wire=True) == digest_of(SEED, through_wire=False)
+    assert digest_of(SEED, uses_wire_format=True) == digest_of(SEED, uses_wire_format=False)
 
 
 @pytest.mark.slow

@@ -11,12 +11,12 @@ from clustrio.tools.laboratory.sim.verdict import Verdict
 CANARY_BUGS = (
     "ignore_rival_win",
     "vote_before_sync",
-    "never_arm_ping",
+    "never_suspect_unpinged_peer",
     "trust_old_promises",
     "trust_stale_links",
     "vote_after_candidacy",
     "suspect_despite_link",
-    "promise_needs_silence",
+    "old_promise_forces_full_timeout",
 )
 
 

@@ -62,7 +62,7 @@ def test_cluster_with_high_latency_settles_without_false_failures(latency_ms: in
         "jitter_ms": 40,
         "loss_percent": 0,
         "faults": (),
-        "kill_share": 0.0,
+        "kill_fraction": 0.0,
     }
     run = Run(draw(3, starved))
     outcome = run.go()
@@ -78,7 +78,12 @@ def test_cluster_with_high_latency_settles_without_false_failures(latency_ms: in
 def test_replica_votes_let_cluster_with_one_or_two_shards_fail_over(
     shards: int, nodes: int
 ) -> None:
-    fixed = {"primary_count": shards, "node_count": nodes, "replicas_vote": True, "kill_share": 1.0}
+    fixed = {
+        "primary_count": shards,
+        "node_count": nodes,
+        "replicas_vote": True,
+        "kill_fraction": 1.0,
+    }
     for seed in range(8):
         outcome = Run(draw(seed, {**SHORT_RUN_OPTIONS, **fixed})).go()
         assert outcome.verdict is Verdict.OK, f"{outcome.line}\n{outcome.details}"

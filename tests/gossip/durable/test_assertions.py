@@ -38,7 +38,7 @@ def vote_twice() -> Outputs:
     )
 
 
-def vote_for_older() -> Outputs:
+def vote_without_comparing_logs() -> Outputs:
     return make_member(HardState(promised=1)).step(
         "b", VoteRequest(2, LogPosition(1, 50), None), AFTER_PROMISES_MS
     )
@@ -64,7 +64,7 @@ def two_member_changes() -> Outputs:
     return outputs
 
 
-def take_before_given() -> Outputs:
+def notify_before_handover_commits() -> Outputs:
     node = make_primary()
     node.step("b", Ack(1, 100, True), AFTER_PROMISES_MS)
     append_config_entry(node, node.give(1, "other", "copy", AFTER_PROMISES_MS)[1])
@@ -75,11 +75,11 @@ def take_before_given() -> Outputs:
     ("action", "rule"),
     [
         (vote_twice, "one vote per term"),
-        (vote_for_older, "no vote for an older log"),
+        (vote_without_comparing_logs, "no vote for an older log"),
         (ack_after_vote, "no acknowledgment after a newer vote"),
         (commit_old_terms, "commit only entries of the current term"),
         (two_member_changes, "one membership change at a time"),
-        (take_before_given, "no slot offer before its record is committed"),
+        (notify_before_handover_commits, "no slot offer before its record is committed"),
     ],
 )
 def test_durable_member_with_injected_bug_fails_assertion_instead_of_acting(

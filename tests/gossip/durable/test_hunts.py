@@ -16,10 +16,10 @@ from .stories import Story
 
 CANARY_BUGS = (
     "vote_twice",
-    "ignore_copying",
+    "ignore_promises_during_full_sync",
     "answer_dirty_reads",
-    "trust_old_appointments",
-    "await_returning",
+    "witness_votes_for_removed_node",
+    "wait_for_syncing_member",
 )
 
 

@@ -17,7 +17,7 @@ def offer_slot_too_early(cluster: Cluster) -> Node:
     source, slot = cluster.owner("b"), key_slot(b"b")
     cluster.hold_packets(source, source.replicas[0], 0.35, is_bus=False)
     target_id = cluster.owner("a").node_id
-    with inject_bugs(BUGS["take_before_given"]):
+    with inject_bugs(BUGS["notify_before_handover_commits"]):
         source.call("CLUSTER", "MIGRATESLOTS", "SLOTSRANGE", slot, slot, "NODE", target_id)
         cluster.run(0.3)
     return source

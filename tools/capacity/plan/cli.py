@@ -175,7 +175,7 @@ def main(arguments: Sequence[str]) -> int:
     if options.simulate:
         from ..sim import main as simulate
 
-        return simulate(["gossip", "--nodes", str(max(plan.nodes, 6)), "--kill-share", "0.01"])
+        return simulate(["gossip", "--nodes", str(max(plan.nodes, 6)), "--kill-fraction", "0.01"])
     return 0
 
 

@@ -53,13 +53,13 @@ def playground_options(seed: int, size: int, replicas: int, timeout_ms: int) -> 
         loss_percent=0,
         reports_unreachable=True,
         clock_skew_ppm=100,
-        through_wire=False,
+        uses_wire_format=False,
         replication_lag_ms=10,
         full_sync_ms=600,
         faults=(),
         suspect_on_refusal=True,
-        mixed_count=0,
-        awaited_count=0,
+        redis_like_count=0,
+        prefers_restart_count=0,
     )
 
 

@@ -31,8 +31,8 @@ CONCURRENT_ELECTIONS: Final[Mapping[str, object]] = {
     "faults": ("kill", "slow"),
     "fault_interval_ms": 250,
     "safety_ms": 6_000,
-    "kill_share": 0.49,
-    "stays_calm": False,
+    "kill_fraction": 0.49,
+    "skips_faults": False,
 }
 
 #: Only slot migrations, one after another, on a slow network.
@@ -44,19 +44,19 @@ RESHARDING: Final[Mapping[str, object]] = {
     "faults": ("reshard",),
     "fault_interval_ms": 150,
     "safety_ms": 20_000,
-    "kill_share": 0.0,
-    "stays_calm": False,
+    "kill_fraction": 0.0,
+    "skips_faults": False,
 }
 
 #: A long run in which the only faults make nodes temporarily unreachable.
 REPEATED_PARTITIONS: Final[Mapping[str, object]] = {
     "node_timeout_ms": 1_000,
-    "faults": ("partition", "isolate", "pair", "oneway", "pause"),
+    "faults": ("partition", "isolate", "pair-partition", "one-way", "pause"),
     "fault_interval_ms": 1_000,
     "fault_length_ms": 1_000,
     "safety_ms": 60_000,
-    "kill_share": 0.0,
-    "stays_calm": False,
+    "kill_fraction": 0.0,
+    "skips_faults": False,
 }
 
 #: Partitions between two of three primaries, many of them much longer than the timeout.
@@ -74,12 +74,12 @@ PAIRWISE_PARTITIONS: Final[Mapping[str, object]] = {
     "latency_ms": 200,
     "jitter_ms": 0,
     "loss_percent": 0,
-    "faults": ("pair",),
+    "faults": ("pair-partition",),
     "fault_interval_ms": 1_000,
     "fault_length_ms": 5_000,
     "safety_ms": 14_000,
-    "kill_share": 0.0,
-    "stays_calm": False,
+    "kill_fraction": 0.0,
+    "skips_faults": False,
 }
 
 #: Concurrent manual failovers in several shards, on a slow network.
@@ -95,18 +95,18 @@ CONCURRENT_MANUAL_FAILOVERS: Final[Mapping[str, object]] = {
     "faults": ("failover",),
     "fault_interval_ms": 250,
     "safety_ms": 10_000,
-    "kill_share": 0.0,
-    "stays_calm": False,
+    "kill_fraction": 0.0,
+    "skips_faults": False,
 }
 
 #: Primaries without persistence that restart before a replica is elected.
 EMPTY_PRIMARIES: Final[Mapping[str, object]] = {
-    "faults": ("empty",),
+    "faults": ("wipe-primary",),
     "fault_interval_ms": 3_000,
     "fault_length_ms": 200,
     "safety_ms": 20_000,
-    "kill_share": 0.0,
-    "stays_calm": False,
+    "kill_fraction": 0.0,
+    "skips_faults": False,
 }
 
 #: The options from `crashes.py`.
@@ -119,9 +119,11 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
         60,
         {"faults": ("isolate", "reshard", "kill"), "fault_interval_ms": 500},
     ),
-    "keep_unclaimed_mark": BugSearch("slot-owner", 20, RESHARDING),
-    "collide_by_id_only": BugSearch(
-        "collisions", 10, {"faults": ("bump",), "fault_interval_ms": 300, "kill_share": 0.0}
+    "keep_slot_unclaimed_after_setslot": BugSearch("slot-owner", 20, RESHARDING),
+    "resolve_collision_by_id_only": BugSearch(
+        "collisions",
+        10,
+        {"faults": ("bump-epoch",), "fault_interval_ms": 300, "kill_fraction": 0.0},
     ),
     "rank_without_id": BugSearch("elections", 10),
     "elect_without_data": BugSearch(
@@ -144,16 +146,16 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
     "two_manual_failovers": BugSearch("manual", 20),
     "wait_for_gossip_quorum": BugSearch("failure", 40),
     "no_backoff": BugSearch("reconnects", 20),
-    "never_arm_ping": BugSearch("failure", 10, {"suspect_on_refusal": False}),
+    "never_suspect_unpinged_peer": BugSearch("failure", 10, {"suspect_on_refusal": False}),
     "trust_wrong_identity": BugSearch("identity", 20),
     "vote_before_sync": BugSearch("durability", 10),
     "vote_twice": BugSearch("votes", 10),
     "vote_after_candidacy": BugSearch("votes", 20, CONCURRENT_MANUAL_FAILOVERS),
     "count_old_votes": BugSearch("votes", 40, CONCURRENT_ELECTIONS),
     "count_replica_reports": BugSearch("failure", 10),
-    "rejoin_at_once": BugSearch("minority", 40),
+    "rejoin_immediately": BugSearch("minority", 40),
     "trust_old_promises": BugSearch("minority", 20, REPEATED_PARTITIONS),
-    "serve_empty": BugSearch("lost-writes", 10, EMPTY_PRIMARIES),
+    "serve_after_empty_restart": BugSearch("lost-writes", 10, EMPTY_PRIMARIES),
     "break_promises": BugSearch("minority", 40, REPEATED_PARTITIONS),
     "suspect_on_any_failure": BugSearch(
         "early",
@@ -167,13 +169,13 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
         },
     ),
     "suspect_despite_link": BugSearch("early", 20, CRASHES),
-    "suspect_beside_redis": BugSearch("early", 40, CRASHES),
-    "suspect_the_awaited": BugSearch("early", 20, CRASHES),
-    "suspect_into_minority": BugSearch("early", 20, CRASHES),
-    "serve_while_rejected": BugSearch("drill", 20, CRASHES),
-    "keep_early_failure": BugSearch("drill", 40, CRASHES),
-    "stop_cluster_early": BugSearch("early", 20, CRASHES),
-    "elect_early_from_behind": BugSearch(
+    "suspect_early_in_mixed_cluster": BugSearch("early", 40, CRASHES),
+    "suspect_restarting_node_early": BugSearch("early", 20, CRASHES),
+    "suspect_early_despite_quorum_loss": BugSearch("early", 20, CRASHES),
+    "serve_behind_rejecting_firewall": BugSearch("drill", 20, CRASHES),
+    "keep_fail_flag_after_restart": BugSearch("drill", 40, CRASHES),
+    "early_fail_takes_cluster_down": BugSearch("early", 20, CRASHES),
+    "promote_lagging_replica_early": BugSearch(
         "early",
         60,
         {
@@ -184,7 +186,7 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
             "replica_validity_factor": 0,
         },
     ),
-    "give_up_replica_early": BugSearch("drill", 40, CRASHES),
+    "serve_before_replica_returns": BugSearch("drill", 40, CRASHES),
     "refusal_ends_promise": BugSearch(
         "minority",
         60,
@@ -197,5 +199,5 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
             "safety_ms": 8_000,
         },
     ),
-    "promise_needs_silence": BugSearch("drill", 40, CRASHES),
+    "old_promise_forces_full_timeout": BugSearch("drill", 40, CRASHES),
 }

@@ -57,7 +57,7 @@ def update_with_unclaimed_slots(replace: PatchFunction) -> None:
     replace(send_update, send)
 
 
-def keep_unclaimed_mark(replace: PatchFunction) -> None:
+def keep_slot_unclaimed_after_setslot(replace: PatchFunction) -> None:
     """Keep a slot marked as unclaimed after SETSLOT reassigns it (Redis up to 7.2.1)."""
 
     def run(turn: GossipTurn, request: Request) -> CommandResult:
@@ -71,7 +71,7 @@ def keep_unclaimed_mark(replace: PatchFunction) -> None:
     replace(heartbeat.has_unchanged_slots, lambda state, owner, header: header.slots == owner.slots)
 
 
-def collide_by_id_only(replace: PatchFunction) -> None:
+def resolve_collision_by_id_only(replace: PatchFunction) -> None:
     """Resolve an epoch collision within a shard by node ID, even if the winner has less data."""
     replace(
         collisions.must_take_new_epoch, lambda turn, peer: turn.state.myself.node_id < peer.node_id
@@ -161,7 +161,7 @@ def no_backoff(replace: PatchFunction) -> None:
     replace(links.record_connect_failure, links.start_failure_timer)
 
 
-def never_arm_ping(replace: PatchFunction) -> None:
+def never_suspect_unpinged_peer(replace: PatchFunction) -> None:
     """Never suspect a peer that closes its links before a PING is sent."""
     replace(links.start_failure_timer, do_nothing)
 
@@ -211,7 +211,7 @@ def count_replica_reports(replace: PatchFunction) -> None:
     replace(failure.count_failure_reports, count)
 
 
-def rejoin_at_once(replace: PatchFunction) -> None:
+def rejoin_immediately(replace: PatchFunction) -> None:
     """Resume writes as soon as a primary that was in a minority sees a majority again."""
     replace(availability.is_in_rejoin_delay, always_false)
 
@@ -227,7 +227,7 @@ def trust_old_promises(replace: PatchFunction) -> None:
     replace(promises.has_majority_of_promises, are_enough)
 
 
-def serve_empty(replace: PatchFunction) -> None:
+def serve_after_empty_restart(replace: PatchFunction) -> None:
     """Let a primary serve after restarting empty, which wipes its replicas (as in Redis)."""
     replace(succession.data_comparison_phase, do_nothing)
 
@@ -248,27 +248,27 @@ def suspect_despite_link(replace: PatchFunction) -> None:
     replace(fast_failure.suggests_process_exited, lambda node, event: event.is_refused)
 
 
-def suspect_beside_redis(replace: PatchFunction) -> None:
+def suspect_early_in_mixed_cluster(replace: PatchFunction) -> None:
     """Use early suspicion (see `gossip.fast_failure`) even if some members don't support it."""
     replace(fast_failure.is_fast_failure_enabled_everywhere, always_true)
 
 
-def suspect_the_awaited(replace: PatchFunction) -> None:
+def suspect_restarting_node_early(replace: PatchFunction) -> None:
     """Suspect a node early even if it has asked for the full node timeout to restart."""
     replace(fast_failure.is_awaited, always_false)
 
 
-def suspect_into_minority(replace: PatchFunction) -> None:
+def suspect_early_despite_quorum_loss(replace: PatchFunction) -> None:
     """Suspect nodes early even if that breaks the quorum, as when two peers restart."""
     replace(fast_failure.has_quorum_without, always_true)
 
 
-def serve_while_rejected(replace: PatchFunction) -> None:
+def serve_behind_rejecting_firewall(replace: PatchFunction) -> None:
     """Let a primary behind a rejecting firewall keep serving while it is being replaced."""
     replace(fast_failure.may_be_replaced_unnoticed, always_false)
 
 
-def keep_early_failure(replace: PatchFunction) -> None:
+def keep_fail_flag_after_restart(replace: PatchFunction) -> None:
     """Keep a primary flagged FAIL for two timeouts even if it restarts immediately."""
     may_recover = failure.can_clear_fail
 
@@ -281,17 +281,17 @@ def keep_early_failure(replace: PatchFunction) -> None:
     replace(may_recover, recover)
 
 
-def stop_cluster_early(replace: PatchFunction) -> None:
+def early_fail_takes_cluster_down(replace: PatchFunction) -> None:
     """Let an early FAIL, caused by a refused connection, take down all shards."""
     replace(availability.has_unavailable_slots, lambda owner: owner.is_failed)
 
 
-def elect_early_from_behind(replace: PatchFunction) -> None:
+def promote_lagging_replica_early(replace: PatchFunction) -> None:
     """Promote a replica that is missing its primary's data while the primary restarts."""
     replace(election.is_behind_primary, always_false)
 
 
-def give_up_replica_early(replace: PatchFunction) -> None:
+def serve_before_replica_returns(replace: PatchFunction) -> None:
     """Let a primary that restarted empty serve while its replica is still restarting."""
     replace(succession.has_wait_expired, lambda turn, replica: replica.is_failed)
 
@@ -302,7 +302,7 @@ def refusal_ends_promise(replace: PatchFunction) -> None:
     replace(is_released, lambda turn, owner: owner.is_refusing or is_released(turn, owner))
 
 
-def promise_needs_silence(replace: PatchFunction) -> None:
+def old_promise_forces_full_timeout(replace: PatchFunction) -> None:
     """Make a voter that has ever made a promise wait for the full timeout."""
     is_released = promises.is_promise_released
 

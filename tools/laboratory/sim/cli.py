@@ -35,12 +35,12 @@ def add_arguments(parser: argparse.ArgumentParser) -> None:
     add("--nodes", type=int, metavar="N", help="number of nodes (default: derived from the seed)")
     add("--timeout-ms", type=int, metavar="MS", help="the node timeout")
     add(
-        "--kill-share",
+        "--kill-fraction",
         type=_parse_fraction,
         metavar="X",
         help="fraction of primaries to kill at the end",
     )
-    add("--picture", type=Path, metavar="FILE", help="write a timeline (.svg or .html)")
+    add("--timeline", type=Path, metavar="FILE", help="write a timeline (.svg or .html)")
     add("--crashes", action="store_true", help="use short runs with many refused connections")
 
 
@@ -51,9 +51,9 @@ def _option_overrides(options: argparse.Namespace) -> dict[str, object]:
         fixed["crashes"] = True
     if options.faults is not None:
         fixed["faults"] = options.faults
-        fixed["stays_calm"] = not options.faults
-    if options.kill_share is not None:
-        fixed["kill_share"] = options.kill_share
+        fixed["skips_faults"] = not options.faults
+    if options.kill_fraction is not None:
+        fixed["kill_fraction"] = options.kill_fraction
     if options.timeout_ms is not None:
         fixed["node_timeout_ms"] = options.timeout_ms
     if options.bug is not None:
@@ -78,10 +78,10 @@ def run(options: argparse.Namespace) -> int:
         options.reject(f"--nodes must be at least 6, not {options.nodes}")
     if options.nodes is not None and options.crashes:
         options.reject("--crashes chooses the size of the cluster itself; leave out --nodes")
-    if options.picture is not None and options.picture.suffix not in (".svg", ".html"):
-        options.reject(f"--picture must end in .svg or .html: {options.picture}")
-    if options.runs > 1 and options.picture:
-        options.reject("--picture only works with a single run")
+    if options.timeline is not None and options.timeline.suffix not in (".svg", ".html"):
+        options.reject(f"--timeline must end in .svg or .html: {options.timeline}")
+    if options.runs > 1 and options.timeline:
+        options.reject("--timeline only works with a single run")
     seed, fixed = parse_seed(options.seed), _option_overrides(options)
     if options.runs > 1:
         jobs = [Job(seed + i, options.nodes, tuple(fixed.items())) for i in range(options.runs)]
@@ -99,7 +99,7 @@ def _run_one(run_options: RunOptions, options: argparse.Namespace) -> int:
     started_s = time.monotonic()
     run = Run(run_options)
     sampler = Sampler(run.world)
-    if options.picture is not None:
+    if options.timeline is not None:
         sampler.start()
     outcome = run.go()
     took_s = time.monotonic() - started_s
@@ -108,11 +108,11 @@ def _run_one(run_options: RunOptions, options: argparse.Namespace) -> int:
             print(format_trace_line(run.world, *entry))
     for line in _summary(outcome, run.digest()):
         print(line)
-    if options.picture is not None:
+    if options.timeline is not None:
         text = render_svg(sampler, run)
-        if options.picture.suffix == ".html":
+        if options.timeline.suffix == ".html":
             text = render_html(text, run)
-        options.picture.write_text(text, encoding="utf-8")
+        options.timeline.write_text(text, encoding="utf-8")
     speed = outcome.simulated_ms / 1000 / max(took_s, 1e-9)
     print(f"took {took_s:.1f} s, {speed:.0f} times as fast as real time", file=sys.stderr)
     return int(outcome.verdict)

@@ -22,11 +22,11 @@ INTERACTING_FAULTS: Final = (
     "power",
     "pause",
     "isolate",
-    "pair",
-    "oneway",
+    "pair-partition",
+    "one-way",
     "reset",
-    "move",
-    "double",
+    "new-address",
+    "double-kill",
 )
 
 
@@ -44,16 +44,16 @@ def crash_options(seed: int, fixed: Mapping[str, object]) -> RunOptions:
         node_timeout_ms=timeout_ms,
         ping_interval_ms=timeout_ms // 2,
         suspect_on_refusal=True,
-        through_wire=rng.random() < 0.02,
+        uses_wire_format=rng.random() < 0.02,
         write_interval_ms=50,
         full_sync_ms=rng.choice((100, 300)),
         safety_ms=2_000,
         fault_interval_ms=rng.choice((200, 400)),
         fault_length_ms=rng.choice((200, 500, timeout_ms)),
         faults=tuple(kind for kind in FAULTS if kind in faults),
-        kill_share=0.0,
+        kill_fraction=0.0,
         starts_connected=True,
-        stays_calm=False,
+        skips_faults=False,
         drill=rng.choice(tuple(DRILLS)),
     )
     return with_overrides(options, fixed)

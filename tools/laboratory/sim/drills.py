@@ -32,7 +32,7 @@ def _run_until_or_fail(
 def _early_failover_victim(world: World) -> Process | None:
     """Return the first primary if it's eligible for an early failover, otherwise None."""
     first, options = world.processes[0], world.options
-    if options.mixed_count or first.config.prefers_restart or len(first.core.state.voters) < 3:
+    if options.redis_like_count or first.config.prefers_restart or len(first.core.state.voters) < 3:
         return None
     return first
 

@@ -19,7 +19,7 @@ from .process import Process
 from .world import World
 
 MAX_WALL_CLOCK_JUMP_MS: Final = 3_600_000
-OPERATOR_ACTIONS: Final = ("failover", "bump", "reshard", "replicate", "publish")
+OPERATOR_ACTIONS: Final = ("failover", "bump-epoch", "reshard", "replicate", "publish")
 
 
 @define(eq=False)
@@ -44,7 +44,9 @@ class Faults:
         self.generation = 0
         self.log: list[InjectedFault] = []
         self.fault_methods: list[MethodType] = [
-            getattr(self.operators if kind in OPERATOR_ACTIONS else self, f"do_{kind}")
+            getattr(
+                self.operators if kind in OPERATOR_ACTIONS else self, f"do_{kind.replace('-', '_')}"
+            )
             for kind in world.options.faults
         ]
 
@@ -72,9 +74,9 @@ class Faults:
             return
         kind = self.fault_methods[self.rng.randrange(len(self.fault_methods))]
         if kind.__self__ is self.operators:
-            self.log_fault(kind.__name__.removeprefix("do_"))
+            self.log_fault(kind.__name__.removeprefix("do_").replace("_", "-"))
         kind()
-        if "double" in self.world.options.faults:
+        if "double-kill" in self.world.options.faults:
             self._kill_election_winners()
         self._schedule_next_fault(self.world.options.fault_interval_ms)
 
@@ -152,7 +154,7 @@ class Faults:
                 f"freeze {process.name}", lambda: self.world.resume(process)
             )
 
-    def do_deaf(self) -> None:
+    def do_accept_and_reset(self) -> None:
         """Make a node reset its existing connections and every new one that it accepts."""
         process = self._random_process()
         if process.resets_connections:
@@ -172,7 +174,7 @@ class Faults:
         self.world.kill(process)
         process.data = Dataset(f"wiped {process.node_id} {process.boot_count}", start=0)
 
-    def do_empty(self) -> None:
+    def do_wipe_primary(self) -> None:
         """Restart a primary without its data. Writes that reached a replica must survive."""
         process = self._random_live_process(primary=True)
         if process is None:
@@ -206,7 +208,7 @@ class Faults:
         if primary is not None and primary.is_responsive and self.rng.random() < 0.6:
             self._kill(primary)
 
-    def do_move(self) -> None:
+    def do_new_address(self) -> None:
         """Restart a node at a new address, or swap the addresses of two nodes."""
         process, other = self._random_live_process(), self._random_live_process()
         if process is None or other is None:
@@ -250,7 +252,7 @@ class Faults:
             f"restart {process.name}", start, spread_ms=self.rng.choice((200, 1000))
         )
 
-    def do_port(self) -> None:
+    def do_new_bus_port(self) -> None:
         """Restart a node with a different bus port.
 
         This only ever affects one node, because two nodes that moved at the same time might not
@@ -296,7 +298,7 @@ class Faults:
         for rank, process in enumerate(self.rng.sample(world.processes, len(world.processes))):
             world.queue.push(world.queue.now + rank * gap_ms, stop, process, None)
 
-    def do_double(self) -> None:
+    def do_double_kill(self) -> None:
         """Kill a process. Its successor may be killed shortly after being elected."""
         self.do_kill()
 
@@ -325,7 +327,7 @@ class Faults:
         directions = [(a, b) for a in indexes for b in indexes if side[a] != side[b]]
         self._cut(f"partition {names}", directions)
 
-    def do_oneway(self) -> None:
+    def do_one_way(self) -> None:
         """Block all packets from a node, or all packets to it."""
         process, outwards = self._random_process(), self.rng.random() < 0.5
         one = process.index
@@ -333,7 +335,7 @@ class Faults:
         directions = [(one, other) if outwards else (other, one) for other in others]
         self._cut(f"one-way {process.name}", directions)
 
-    def do_pair(self) -> None:
+    def do_pair_partition(self) -> None:
         """Cut the connection between two nodes."""
         one, other = self._random_process(), self._random_process()
         if one is not other:
@@ -380,7 +382,7 @@ class Faults:
 
     # ---- clocks ----
 
-    def do_wall(self) -> None:
+    def do_clock_jump(self) -> None:
         """Make a node's wall clock jump."""
         process = self._random_process()
         self.log_fault(f"clock {process.name}")

@@ -59,7 +59,7 @@ class Operators:
             if sibling is not None and sibling is not replica and sibling.myself.is_replica:
                 self._run_command(sibling, request)
 
-    def do_bump(self) -> None:
+    def do_bump_epoch(self) -> None:
         """Bump the epochs of one or two primaries. Two concurrent bumps collide."""
         self.world.record_disturbance()
         primaries = [p for p in self.world.live_processes() if p.myself.is_primary]

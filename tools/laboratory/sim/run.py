@@ -6,7 +6,7 @@
 * kill: some primaries are killed on a healthy network, and their replicas must take over within a
   time limit.
 
-The safety and liveness phases are skipped with `stays_calm`, or if no faults are enabled.
+The safety and liveness phases are skipped with `skips_faults`, or if no faults are enabled.
 """
 
 import hashlib
@@ -130,7 +130,7 @@ class Run:
             self._start_phase("drill")
             world.record_disturbance()
             DRILLS[options.drill](world, self.faults)
-        if not options.stays_calm and options.faults:
+        if not options.skips_faults and options.faults:
             self._start_phase("safety")
             self.faults.start(options.safety_ms)
             world.run(options.safety_ms)
@@ -149,7 +149,7 @@ class Run:
                 if not self.faults.operators.fix():
                     raise
                 self.outcome.recovery_ms = self._run_until_converged(timeout_ms)
-        if options.kill_share:
+        if options.kill_fraction:
             self._start_phase("kill")
             self._kill_some_primaries()
         self._start_phase("end")
@@ -187,7 +187,7 @@ class Run:
             world.run(4 * options.patience_ms + 1_000)
         owners = [process for process in world.live_processes() if process.myself.slot_mask]
         victims = [process for process in owners if self._has_in_sync_replica(process)]
-        requested_count = max(1, round(options.kill_share * len(owners)))
+        requested_count = max(1, round(options.kill_fraction * len(owners)))
         # A majority of the voters must survive.
         voter_count = len(owners[0].core.state.voters) if options.replicas_vote else len(owners)
         count = min(voter_count - voter_count // 2 - 1, requested_count)

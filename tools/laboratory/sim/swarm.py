@@ -17,31 +17,31 @@ FAULTS: Final[Mapping[str, str]] = {
     "pause": "a process freezes (SIGSTOP), but its connections stay open",
     "isolate": "one node is cut off from all others",
     "partition": "the network splits into two groups of nodes",
-    "oneway": "packets from or to one node are dropped",
-    "pair": "two nodes cannot reach each other",
+    "one-way": "packets from or to one node are dropped",
+    "pair-partition": "two nodes cannot reach each other",
     "slow": "all packets of one node are delayed",
     "reset": "connections break",
-    "deaf": "a node accepts connections and resets them immediately",
-    "wall": "a wall clock jumps by up to an hour, forward or backward",
-    "move": "a node comes back at a new address, possibly another node's former address",
+    "accept-and-reset": "a node accepts connections and resets them immediately",
+    "clock-jump": "a wall clock jumps by up to an hour, forward or backward",
+    "new-address": "a node comes back at a new address, possibly another node's former address",
     "wipe": "a replica comes back without its data",
-    "empty": "a primary comes back without its data; only if requested explicitly",
+    "wipe-primary": "a primary comes back without its data; only if requested explicitly",
     "failover": (
         "an operator triggers a failover (default, FORCE or TAKEOVER), possibly on two replicas"
     ),
-    "bump": "an operator bumps the epochs of two nodes at the same time",
+    "bump-epoch": "an operator bumps the epochs of two nodes at the same time",
     "reshard": "an operator migrates a slot step by step, and may abandon the migration",
     "replicate": "an operator points a replica at another primary",
     "publish": "Pub/Sub messages are sent over the cluster bus",
-    "double": "a primary dies soon after it was elected",
+    "double-kill": "a primary dies soon after it was elected",
     "reject": "a firewall refuses connections, in one direction or both; open ones may survive",
     "restart": "a supervisor restarts a process within a second; it may then load for a while",
     "proxy": "a node is behind a proxy, and either of them dies",
-    "port": "a node comes back with a different bus port",
+    "new-bus-port": "a node comes back with a different bus port",
     "shutdown": "all nodes are stopped one by one, and started again",
 }
 #: The faults that exercise `gossip/fast_failure.py`.
-REFUSAL_FAULTS: Final = ("reject", "restart", "proxy", "port", "shutdown")
+REFUSAL_FAULTS: Final = ("reject", "restart", "proxy", "new-bus-port", "shutdown")
 
 #: Elections use a timeout of at least one second, regardless of the node timeout.
 MIN_ELECTION_TIMEOUT_MS: Final = 1_000
@@ -71,7 +71,7 @@ class RunOptions:
     #: How long an unsynced write remains at risk of being lost in a crash.
     flush_ms: int
     #: Whether messages are encoded and decoded with the real bus protocol.
-    through_wire: bool
+    uses_wire_format: bool
     write_interval_ms: int
     replication_lag_ms: int
     full_sync_ms: int
@@ -80,17 +80,17 @@ class RunOptions:
     fault_length_ms: int
     faults: tuple[str, ...]
     #: The fraction of primaries to kill concurrently at the end. 0 skips the kill phase.
-    kill_share: float
+    kill_fraction: float
     #: Whether all nodes start out connected; see `connected.py`.
     starts_connected: bool = False
     #: Whether to skip the safety phase, so that the kill phase hits an undisturbed cluster.
-    stays_calm: bool = False
+    skips_faults: bool = False
     replicas_vote: bool = False
     suspect_on_refusal: bool = False
     #: The number of nodes, counting from the last, that ignore refusals as Redis does.
-    mixed_count: int = 0
+    redis_like_count: int = 0
     #: The number of nodes, counting from the first, that prefer a restart to an early failover.
-    awaited_count: int = 0
+    prefers_restart_count: int = 0
     #: The name of a drill in `drills.DRILLS` to run before the faults.
     drill: str = ""
     #: The name of a bug in `bugs.BUGS` to plant for this run.
@@ -123,8 +123,8 @@ def draw(seed: int, overrides: Mapping[str, object] | None = None) -> RunOptions
     primary_count = rng.choice((3, 3, 3, 3, 4, 5))
     replica_count = rng.randrange(primary_count, primary_count + 3)
     timeout_ms = rng.choice((500, 500, 1_000, 1_000, 2_000))
-    # Combined with other faults, "empty" would excuse the loss of almost any write.
-    kinds = [kind for kind in FAULTS if kind != "empty" and kind not in REFUSAL_FAULTS]
+    # Combined with other faults, "wipe-primary" would excuse the loss of almost any write.
+    kinds = [kind for kind in FAULTS if kind != "wipe-primary" and kind not in REFUSAL_FAULTS]
     faults = rng.sample(kinds, rng.randrange(2, 7))
     options = RunOptions(
         seed=seed,
@@ -143,7 +143,7 @@ def draw(seed: int, overrides: Mapping[str, object] | None = None) -> RunOptions
         reports_unreachable=rng.random() < 0.5,
         clock_skew_ppm=rng.choice((0, 100, 10_000)),
         flush_ms=rng.choice((0, 100, 1_000, 10_000)),
-        through_wire=rng.random() < 0.1,
+        uses_wire_format=rng.random() < 0.1,
         write_interval_ms=rng.choice((25, 50, 100)),
         replication_lag_ms=rng.choice((0, 10, 200)),
         full_sync_ms=rng.choice((100, 500, 3_000)),
@@ -151,16 +151,16 @@ def draw(seed: int, overrides: Mapping[str, object] | None = None) -> RunOptions
         fault_interval_ms=rng.choice((1, 2, 4)) * timeout_ms,
         fault_length_ms=rng.choice((1, 2, 3)) * timeout_ms,
         faults=tuple(kind for kind in kinds if kind in faults),
-        kill_share=rng.choice((0.0, 0.0, 0.2, 0.4, 0.49)),
-        stays_calm=rng.random() < 0.05,
+        kill_fraction=rng.choice((0.0, 0.0, 0.2, 0.4, 0.49)),
+        skips_faults=rng.random() < 0.05,
     )
     overrides = overrides or {}
     if overrides.get("suspect_on_refusal", rng.random() < 0.8):
         options = evolve(
             options,
             suspect_on_refusal=True,
-            mixed_count=rng.choice((0,) * 9 + (1,)),
-            awaited_count=rng.choice((0,) * 8 + (1, 3)),
+            redis_like_count=rng.choice((0,) * 9 + (1,)),
+            prefers_restart_count=rng.choice((0,) * 8 + (1, 3)),
             faults=(*options.faults, *rng.sample(REFUSAL_FAULTS, rng.randrange(2))),
         )
     return with_overrides(options, overrides)

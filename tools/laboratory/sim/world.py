@@ -59,7 +59,7 @@ class World:
             options.jitter_ms,
             options.loss_percent,
             options.reports_unreachable,
-            _encode_and_decode if options.through_wire else None,
+            _encode_and_decode if options.uses_wire_format else None,
         )
         self.node_bits = NodeBitIndex()
         #: Whether the cores check all their invariants after each step, which is slow.
@@ -174,8 +174,8 @@ class World:
             require_full_coverage=options.require_full_coverage,
             ping_interval_ms=options.ping_interval_ms,
             suspect_on_refusal=options.suspect_on_refusal
-            and index < options.node_count - options.mixed_count,
-            prefers_restart=index < options.awaited_count,
+            and index < options.node_count - options.redis_like_count,
+            prefers_restart=index < options.prefers_restart_count,
         )
         skew = options.clock_skew_ppm
         clock = Clocks(rng.randrange(10_000_000), rng.randrange(-skew, skew + 1))

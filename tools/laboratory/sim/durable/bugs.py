@@ -27,7 +27,7 @@ from . import node, replies
 # ---- elections -----------------------------------------------------------------------------------
 
 
-def vote_for_older(replace: PatchFunction) -> None:
+def vote_without_comparing_logs(replace: PatchFunction) -> None:
     """Grant votes without comparing logs."""
     replace(voting.is_log_older, always_false)
 
@@ -42,7 +42,7 @@ def vote_twice(replace: PatchFunction) -> None:
     replace(voting.has_voted, lambda promised, term: 0 < term < promised)
 
 
-def vote_incomplete(replace: PatchFunction) -> None:
+def vote_with_incomplete_log(replace: PatchFunction) -> None:
     """Allow a member that has lost the tail of its log to vote and run for election."""
     replace(voting.is_log_complete, always_true)
 
@@ -52,7 +52,7 @@ def vote_during_promise(replace: PatchFunction) -> None:
     replace(voting.is_bound_by_promise, always_false)
 
 
-def vote_after_start(replace: PatchFunction) -> None:
+def drop_promise_on_restart(replace: PatchFunction) -> None:
     """Drop a member's promise when it restarts."""
     start = core.Member.start
 
@@ -104,12 +104,12 @@ def count_live_members(replace: PatchFunction) -> None:
     replace(leader.quorum_value, quorum_value)
 
 
-def ack_before_file(replace: PatchFunction) -> None:
+def ack_before_log_write(replace: PatchFunction) -> None:
     """Acknowledge entries before they have been written to the log file."""
     replace(node.acknowledgeable_offset, lambda each: len(each.log))
 
 
-def keep_tail(replace: PatchFunction) -> None:
+def keep_uncommitted_tail(replace: PatchFunction) -> None:
     """Follow a new primary without truncating the uncommitted tail of the log."""
 
     def divergence_offset(ours: tuple[LogPosition, ...], theirs: tuple[LogPosition, ...]) -> int:
@@ -118,7 +118,7 @@ def keep_tail(replace: PatchFunction) -> None:
     replace(records.divergence_offset, divergence_offset)
 
 
-def delete_before_copied(replace: PatchFunction) -> None:
+def delete_log_before_full_sync(replace: PatchFunction) -> None:
     """Delete the log when a full sync starts, so two concurrent syncs leave no quorum."""
     attach = follower.request_replication
 
@@ -130,7 +130,7 @@ def delete_before_copied(replace: PatchFunction) -> None:
     replace(attach, delete)
 
 
-def ignore_copying(replace: PatchFunction) -> None:
+def ignore_promises_during_full_sync(replace: PatchFunction) -> None:
     """Ignore promises from a member during its full sync, so the primary steps down."""
     on_heartbeat_reply = leader.on_heartbeat_reply
 
@@ -188,7 +188,7 @@ def answer_dirty_reads(replace: PatchFunction) -> None:
     replace(replies.required_commit_offset, awaited, only_in=node)
 
 
-def forget_new_term(replace: PatchFunction) -> None:
+def read_before_new_term_commits(replace: PatchFunction) -> None:
     """Let a new primary answer reads before it has confirmed that its log is the latest."""
     replace(replies.required_commit_offset, lambda writes, hashes: writes.of(hashes), only_in=node)
 
@@ -198,7 +198,7 @@ def forget_held_replies(replace: PatchFunction) -> None:
     replace(node.close_connections_with_held_replies, do_nothing)
 
 
-def keep_office(replace: PatchFunction) -> None:
+def never_step_down(replace: PatchFunction) -> None:
     """Don't step down when the primary can send messages but not receive them."""
     replace(leader.has_lost_quorum, always_false)
 
@@ -206,7 +206,7 @@ def keep_office(replace: PatchFunction) -> None:
 # ---- the witness ---------------------------------------------------------------------------------
 
 
-def forget_ahead(replace: PatchFunction) -> None:
+def witness_forgets_leading_node(replace: PatchFunction) -> None:
     """Lose the witness's record of which node is ahead when the witness restarts."""
     witness_state_words = encoding.encode_witness_state
     replace(
@@ -216,27 +216,27 @@ def forget_ahead(replace: PatchFunction) -> None:
     )
 
 
-def open_too_early(replace: PatchFunction) -> None:
+def witness_votes_before_catch_up(replace: PatchFunction) -> None:
     """Let the witness vote for the other member before that member has caught up."""
     replace(witness.has_partner_caught_up, always_true)
 
 
-def always_alone(replace: PatchFunction) -> None:
+def never_wait_for_other_member(replace: PatchFunction) -> None:
     """Never wait for the other member, which therefore can't take over."""
     replace(leader.is_lagging, always_true, only_in=witness)
 
 
-def obey_late_notices(replace: PatchFunction) -> None:
+def apply_stale_witness_updates(replace: PatchFunction) -> None:
     """Let a delayed witness update overwrite a newer one."""
     replace(witness.is_update_current, always_true)
 
 
-def trust_old_appointments(replace: PatchFunction) -> None:
+def witness_votes_for_removed_node(replace: PatchFunction) -> None:
     """Let a witness vote for a node that was removed before the witness was last appointed."""
     replace(witness.is_current_appointment, always_true)
 
 
-def never_sync_alone(replace: PatchFunction) -> None:
+def skip_fsync_when_alone(replace: PatchFunction) -> None:
     """Skip fsync while the primary runs alone, although its log is the only copy."""
     on_tick = witness.on_tick
 
@@ -255,12 +255,12 @@ def stop_unannounced(replace: PatchFunction) -> None:
     replace(follower.announce_shutdown, do_nothing)
 
 
-def await_returning(replace: PatchFunction) -> None:
+def wait_for_syncing_member(replace: PatchFunction) -> None:
     """Make writes wait for a restarted member that is still doing a full sync."""
     replace(leader.is_catching_up, always_false)
 
 
-def alone_on_stop(replace: PatchFunction) -> None:
+def bypass_witness_on_stop(replace: PatchFunction) -> None:
     """Let the primary run alone as soon as the other member stops, bypassing the witness."""
     is_ahead = leader.may_commit_alone
 
@@ -279,7 +279,7 @@ def hand_over_to_stopping(replace: PatchFunction) -> None:
 # ---- slots ---------------------------------------------------------------------------------------
 
 
-def take_before_given(replace: PatchFunction) -> None:
+def notify_before_handover_commits(replace: PatchFunction) -> None:
     """Notify the target of a slot handover before the handover record is committed."""
     on_tick = handover.on_tick
 
@@ -292,7 +292,7 @@ def take_before_given(replace: PatchFunction) -> None:
     replace(on_tick, offer_immediately)
 
 
-def take_twice(replace: PatchFunction) -> None:
+def apply_duplicate_handover(replace: PatchFunction) -> None:
     """Let a duplicate message restore slots that have since moved elsewhere."""
     replace(handover.is_new_handover, always_true)
 
@@ -300,37 +300,37 @@ def take_twice(replace: PatchFunction) -> None:
 BUGS: Final[Mapping[str, Bug]] = {
     bug.__name__: bug
     for bug in (
-        vote_for_older,
+        vote_without_comparing_logs,
         compare_offsets_only,
         vote_twice,
-        vote_incomplete,
+        vote_with_incomplete_log,
         vote_during_promise,
-        vote_after_start,
+        drop_promise_on_restart,
         ack_after_vote,
         commit_old_terms,
         count_live_members,
-        ack_before_file,
-        keep_tail,
-        delete_before_copied,
-        ignore_copying,
+        ack_before_log_write,
+        keep_uncommitted_tail,
+        delete_log_before_full_sync,
+        ignore_promises_during_full_sync,
         two_member_changes,
         lease_since_answer,
         check_lease_first,
         answer_dirty_reads,
-        forget_new_term,
+        read_before_new_term_commits,
         forget_held_replies,
-        keep_office,
-        forget_ahead,
-        open_too_early,
-        always_alone,
-        obey_late_notices,
-        trust_old_appointments,
-        never_sync_alone,
+        never_step_down,
+        witness_forgets_leading_node,
+        witness_votes_before_catch_up,
+        never_wait_for_other_member,
+        apply_stale_witness_updates,
+        witness_votes_for_removed_node,
+        skip_fsync_when_alone,
         stop_unannounced,
-        await_returning,
-        alone_on_stop,
+        wait_for_syncing_member,
+        bypass_witness_on_stop,
         hand_over_to_stopping,
-        take_before_given,
-        take_twice,
+        notify_before_handover_commits,
+        apply_duplicate_handover,
     )
 }

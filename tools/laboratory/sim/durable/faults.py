@@ -22,9 +22,11 @@ class DurableFaultInjector:
         self.ends_at = 0
         #: With `patience_ms`, no fault is injected before this time, so the cluster can recover.
         self.no_faults_until = 0
-        self.kinds = [getattr(self, f"do_{kind}") for kind in world.options.faults]
+        self.kinds = [
+            getattr(self, f"do_{kind.replace('-', '_')}") for kind in world.options.faults
+        ]
         self.log: list[tuple[int, str]] = []
-        if "double" in world.options.faults:
+        if "double-kill" in world.options.faults:
             world.on_elected = self._maybe_kill_new_primary
 
     def start(self, duration_ms: int) -> None:
@@ -86,7 +88,7 @@ class DurableFaultInjector:
         self.world.crash(node)
         self._log_and_schedule_undo(f"kill {node.name}", lambda: self.world.restart(node))
 
-    def do_double(self) -> None:
+    def do_double_kill(self) -> None:
         """Kill a process. Its successor may be killed shortly after being elected."""
         self.do_kill()
 
@@ -142,7 +144,7 @@ class DurableFaultInjector:
             node.is_paused = True
             self._log_and_schedule_undo(f"freeze {node.name}", lambda: resume_if_paused(node))
 
-    def do_disk(self) -> None:
+    def do_disk_latency(self) -> None:
         """Slow down a disk."""
         node = self._random_node()
         node.disk_delay_ms = self.rng.randrange(1, 500)
@@ -166,14 +168,14 @@ class DurableFaultInjector:
         ]
         self._cut_links(f"cut off {node.name}", directed_links)
 
-    def do_pair(self) -> None:
+    def do_pair_partition(self) -> None:
         """Cut the connection between two nodes."""
         one, other = self._random_node(), self.rng.choice(self.world.nodes)
         if one is not other:
             directed_links = [(one.index, other.index), (other.index, one.index)]
             self._cut_links(f"cut {one.name} {other.name}", directed_links)
 
-    def do_oneway(self) -> None:
+    def do_one_way(self) -> None:
         """Block a node's packets in one direction."""
         node, is_outwards = self._random_node(), self.rng.random() < 0.5
         directed_links = [
@@ -206,7 +208,7 @@ class DurableFaultInjector:
         node.apply_outputs(outputs)
         return has_resigned
 
-    def do_members(self) -> None:
+    def do_membership(self) -> None:
         """Change a shard's members or its witness."""
         node = self._maybe_primary()
         if node is None or node.member is None:
@@ -259,7 +261,7 @@ class DurableFaultInjector:
             None,
         )
 
-    def do_move(self) -> None:
+    def do_move_slots(self) -> None:
         """Move slots to another shard."""
         source = self._maybe_primary()
         shards = [shard for shard in self.world.shards if source and shard != source.shard_id]

@@ -25,7 +25,7 @@ TWO_MEMBERS_WITH_WITNESS: Final[Mapping[str, object]] = {
     **THREE_MEMBERS,
     "sizes": (2,),
     "has_witness": True,
-    "faults": ("kill", "isolate", "pair", "pause"),
+    "faults": ("kill", "isolate", "pair-partition", "pause"),
 }
 #: One fault at a time, after which the shard must respond again quickly.
 ONE_FAULT_AT_A_TIME: Final[Mapping[str, object]] = {"patience_ms": 3_000, "fault_length_ms": 4_000}
@@ -50,28 +50,28 @@ WRITE_HEAVY: Final[Mapping[str, object]] = {
 #: Bugs too rare for random runs, and the story in `tests/data/durable` that detects each.
 STORY_BY_RARE_BUG: Final[Mapping[str, str]] = {
     "commit_old_terms": "new_term",
-    "forget_new_term": "new_term",
+    "read_before_new_term_commits": "new_term",
     "hand_over_to_stopping": "stop_two",
 }
 
 HUNTS: Final[Mapping[str, BugSearch]] = {
-    "vote_for_older": BugSearch("complete", 100),
+    "vote_without_comparing_logs": BugSearch("complete", 100),
     "compare_offsets_only": BugSearch(
         "complete", 100, {**WRITE_HEAVY, "fault_length_ms": 1_000, "faults": ("isolate",)}
     ),
     "vote_twice": BugSearch("one", 100),
-    "vote_incomplete": BugSearch(
+    "vote_with_incomplete_log": BugSearch(
         "complete", 100, {**THREE_MEMBERS, "faults": ("power", "power", "kill", "isolate")}
     ),
-    "vote_during_promise": BugSearch("owner", 100, {**READ_HEAVY, "faults": ("pair",)}),
-    "vote_after_start": BugSearch(
+    "vote_during_promise": BugSearch("owner", 100, {**READ_HEAVY, "faults": ("pair-partition",)}),
+    "drop_promise_on_restart": BugSearch(
         "owner",
         100,
         {
             **READ_HEAVY,
             "has_witness": False,
             "fault_interval_ms": 300,
-            "faults": ("pair", "restart", "restart"),
+            "faults": ("pair-partition", "restart", "restart"),
         },
     ),
     "ack_after_vote": BugSearch(
@@ -80,16 +80,18 @@ HUNTS: Final[Mapping[str, BugSearch]] = {
         {**THREE_MEMBERS, "clock_skew_ppm": 1_500_000, "write_share": 1.0, "faults": ("resign",)},
     ),
     "count_live_members": BugSearch("complete", 100),
-    "ack_before_file": BugSearch(
-        "complete", 100, {**THREE_MEMBERS, "faults": ("disk", "disk", "kill", "isolate")}
+    "ack_before_log_write": BugSearch(
+        "complete",
+        100,
+        {**THREE_MEMBERS, "faults": ("disk-latency", "disk-latency", "kill", "isolate")},
     ),
-    "keep_tail": BugSearch("same", 100),
-    "delete_before_copied": BugSearch(
+    "keep_uncommitted_tail": BugSearch("same", 100),
+    "delete_log_before_full_sync": BugSearch(
         "alive",
         100,
         {**THREE_MEMBERS, "copy_ms": 3_000, "copy_share": 1.0, "faults": ("isolate", "kill")},
     ),
-    "ignore_copying": BugSearch(
+    "ignore_promises_during_full_sync": BugSearch(
         "alive",
         100,
         {
@@ -103,7 +105,12 @@ HUNTS: Final[Mapping[str, BugSearch]] = {
     "two_member_changes": BugSearch(
         "one",
         100,
-        {**THREE_MEMBERS, "spares": 1, "fault_interval_ms": 300, "faults": ("members", "isolate")},
+        {
+            **THREE_MEMBERS,
+            "spares": 1,
+            "fault_interval_ms": 300,
+            "faults": ("membership", "isolate"),
+        },
     ),
     "lease_since_answer": BugSearch(
         "owner",
@@ -112,40 +119,48 @@ HUNTS: Final[Mapping[str, BugSearch]] = {
             **READ_HEAVY,
             "fault_interval_ms": 300,
             "fault_length_ms": 600,
-            "faults": ("isolate", "oneway", "pair"),
+            "faults": ("isolate", "one-way", "pair-partition"),
         },
     ),
     "check_lease_first": BugSearch("owner", 100, {**THREE_MEMBERS, "faults": ("pause",)}),
     "answer_dirty_reads": BugSearch("fresh", 100, {**THREE_MEMBERS, "faults": ("isolate",)}),
     "forget_held_replies": BugSearch("alive", 100),
-    "keep_office": BugSearch(
-        "alive", 100, {**THREE_MEMBERS, **ONE_FAULT_AT_A_TIME, "faults": ("oneway",)}
+    "never_step_down": BugSearch(
+        "alive", 100, {**THREE_MEMBERS, **ONE_FAULT_AT_A_TIME, "faults": ("one-way",)}
     ),
-    "forget_ahead": BugSearch("complete", 100),
-    "open_too_early": BugSearch("complete", 100, TWO_MEMBERS_WITH_WITNESS),
-    "always_alone": BugSearch(
+    "witness_forgets_leading_node": BugSearch("complete", 100),
+    "witness_votes_before_catch_up": BugSearch("complete", 100, TWO_MEMBERS_WITH_WITNESS),
+    "never_wait_for_other_member": BugSearch(
         "alive", 100, {**TWO_MEMBERS_WITH_WITNESS, **ONE_FAULT_AT_A_TIME, "faults": ("kill",)}
     ),
-    "obey_late_notices": BugSearch("one", 100, {**TWO_MEMBERS_WITH_WITNESS, "jitter_ms": 100}),
-    "trust_old_appointments": BugSearch(
+    "apply_stale_witness_updates": BugSearch(
+        "one", 100, {**TWO_MEMBERS_WITH_WITNESS, "jitter_ms": 100}
+    ),
+    "witness_votes_for_removed_node": BugSearch(
         "complete",
         100,
-        {**TWO_MEMBERS_WITH_WITNESS, "spares": 1, "faults": ("kill", "members", "members")},
+        {**TWO_MEMBERS_WITH_WITNESS, "spares": 1, "faults": ("kill", "membership", "membership")},
     ),
-    "never_sync_alone": BugSearch(
+    "skip_fsync_when_alone": BugSearch(
         "alive", 100, {**TWO_MEMBERS_WITH_WITNESS, "faults": ("power", "isolate")}
     ),
     "stop_unannounced": BugSearch("prompt", 100, ROLLING_RESTARTS),
-    "await_returning": BugSearch(
+    "wait_for_syncing_member": BugSearch(
         "prompt", 100, {**ROLLING_RESTARTS, "copy_ms": 300, "copy_share": 1.0}
     ),
-    "alone_on_stop": BugSearch(
-        "complete", 100, {**TWO_MEMBERS_WITH_WITNESS, "faults": ("stop", "stop", "pair", "kill")}
+    "bypass_witness_on_stop": BugSearch(
+        "complete",
+        100,
+        {**TWO_MEMBERS_WITH_WITNESS, "faults": ("stop", "stop", "pair-partition", "kill")},
     ),
-    "take_before_given": BugSearch(
-        "owner", 100, {**THREE_MEMBERS, "sizes": (3, 2), "faults": ("move", "isolate", "kill")}
+    "notify_before_handover_commits": BugSearch(
+        "owner",
+        100,
+        {**THREE_MEMBERS, "sizes": (3, 2), "faults": ("move-slots", "isolate", "kill")},
     ),
-    "take_twice": BugSearch(
-        "alive", 100, {**THREE_MEMBERS, "sizes": (3, 2), "faults": ("move", "move", "isolate")}
+    "apply_duplicate_handover": BugSearch(
+        "alive",
+        100,
+        {**THREE_MEMBERS, "sizes": (3, 2), "faults": ("move-slots", "move-slots", "isolate")},
     ),
 }

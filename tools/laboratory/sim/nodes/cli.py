@@ -27,11 +27,11 @@ from .triggers import EVENT_NAMES
 
 #: These bugs are injected into the durable simulator's node model, so real nodes can't have them.
 _MODEL_ONLY_BUGS: Final = (
-    "ack_before_file",
+    "ack_before_log_write",
     "answer_dirty_reads",
-    "forget_ahead",
+    "witness_forgets_leading_node",
     "forget_held_replies",
-    "forget_new_term",
+    "read_before_new_term_commits",
 )
 BUGS: Final[Mapping[str, Bug]] = {
     name: bug for name, bug in DURABLE_BUGS.items() if name not in _MODEL_ONLY_BUGS

@@ -194,7 +194,7 @@ class Episodes:
         self._write_until_success(tag, started_s + 0.2 * self._timeout_s, 3 * self._timeout_s)
 
     @_episode(3)
-    def swap(self, tag: str, primary: Node) -> None:
+    def lagging_failover(self, tag: str, primary: Node) -> None:
         """a manual failover to a replica that may be lagging, followed by other faults"""
         lag_s = self._rng.choice([0.1, 0.1, 0.8])
         self._make_replicas_lag(tag, primary, lag_s)
@@ -203,7 +203,7 @@ class Episodes:
         self._inject_random_faults(tag, self._successor(tag, primary) or primary)
 
     @_episode(5)
-    def depose(self, tag: str, primary: Node) -> None:
+    def isolate_primary(self, tag: str, primary: Node) -> None:
         """a primary is cut off until it is replaced, and then maybe its successor"""
         rng, cluster, timeout_s = self._rng, self._cluster, self._timeout_s
         if not primary.replicas or not primary.is_serving or primary.process.is_paused:
@@ -230,7 +230,7 @@ class Episodes:
                 cluster.run(0.15 * timeout_s)
             cluster.heal()
         elif successor is not None and rng.random() < 0.5:
-            self.depose(tag, successor)
+            self.isolate_primary(tag, successor)
 
     def _isolate_primary(self, primary: Node) -> None:
         cluster, others = self._cluster, self.faults.other_nodes(primary)

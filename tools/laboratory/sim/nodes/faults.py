@@ -175,7 +175,7 @@ class Faults:
         self._restart_after(self.rng.uniform(4, 6) + self._settings.timeout_s, node)
 
     @_fault
-    def term(self, node: Node) -> None:
+    def sigterm(self, node: Node) -> None:
         """SIGTERM"""
         node.terminate()
 
@@ -186,14 +186,14 @@ class Faults:
         self._schedule_fault_end(self.duration(), node.resume)
 
     @_fault
-    def jump(self, node: Node) -> None:
+    def clock_jump(self, node: Node) -> None:
         """the wall clock jumps, and later jumps back"""
         node.clock_offset_s = self.rng.choice([-60, -2, 2, 60])
         node.log_action(f"its clock is off by {node.clock_offset_s} s")
         self._schedule_fault_end(self.duration(), setattr, node, "clock_offset_s", 0.0)
 
     @_fault
-    def move(self, node: Node) -> None:
+    def new_address(self, node: Node) -> None:
         """a node restarts at another address, which may have belonged to another node"""
         # Without `cluster-join`, nodes that all have new addresses can't find each other.
         if self._settings.kind is not ClusterKind.CLASSIC or (
@@ -273,7 +273,7 @@ class Faults:
         self._partition([node, peer], self.other_nodes(node, peer), seconds)
 
     @_link_fault
-    def pair(self, node: Node, peer: Node) -> None:
+    def pair_partition(self, node: Node, peer: Node) -> None:
         """two nodes can't reach each other"""
         self._partition([node], [peer], self.duration())
 

@@ -78,7 +78,7 @@ MIGRATION_STEPS: Final = tuple(f"migration: {state}" for state in _MIGRATION_STA
 #: Requests are sent at these events, because they must not slip through.
 _HANDOVER_EVENTS: Final = (MigrationStepped, KeysMigrated, events.PausedOffsetReceived)
 _QUICK_FAULTS: Final = (
-    "kill", "restart", "power", "isolate", "pause", "one-way", "failover", "crash", "term",
+    "kill", "restart", "power", "isolate", "pause", "one-way", "failover", "crash", "sigterm",
     "rewrite",
 )  # fmt: skip
 _LINK_FAULTS: Final = ("hold-bus", "hold-data", "reset", "split")

@@ -18,7 +18,7 @@ def _return_empty_list(*arguments: object) -> list[object]:
     return []
 
 
-def found_by_majority(replace: PatchFunction) -> None:
+def form_cluster_by_majority(replace: PatchFunction) -> None:
     """Let a mere majority of the unconfigured nodes form a cluster."""
     maybe_obstacle = discovery.Discovery._check_can_create_cluster
 
@@ -33,7 +33,7 @@ def found_by_majority(replace: PatchFunction) -> None:
     replace(maybe_obstacle, accept_majority, only_in=discovery.Discovery)
 
 
-def found_without_silent_addresses(replace: PatchFunction) -> None:
+def form_cluster_despite_silent_addresses(replace: PatchFunction) -> None:
     """Form a cluster even though some addresses of the DNS name haven't responded."""
     replace(discovery.unanswered_addresses, _return_empty_list)
 
@@ -43,7 +43,7 @@ def act_without_consent(replace: PatchFunction) -> None:
     replace(consent.has_consent, always_true)
 
 
-def yes_binds_nobody(replace: PatchFunction) -> None:
+def consent_to_two_steps(replace: PatchFunction) -> None:
     """Consent to a step while an earlier consent to another step is still valid."""
     replace(consent.is_promised_to_other_actor, always_false)
 
@@ -82,7 +82,7 @@ def shape_from_command_line(replace: PatchFunction) -> None:
     replace(initialize, start, only_in=core.Planner)
 
 
-def forget_at_once(replace: PatchFunction) -> None:
+def forget_node_immediately(replace: PatchFunction) -> None:
     """Treat a node as permanently gone as soon as it stops responding."""
     replace(
         layout.is_overdue_for_replacement,
@@ -100,17 +100,17 @@ def move_to_shard_without_replicas(replace: PatchFunction) -> None:
     replace(rules.missing_nodes_plan, do_nothing)
 
 
-def give_up_by_time_with_aof(replace: PatchFunction) -> None:
+def reassign_slots_despite_aof(replace: PatchFunction) -> None:
     """Reassign an unresponsive shard's slots even though its nodes have an AOF."""
     replace(layout.may_return_with_data, always_false)
 
 
-def give_up_beside_silent_node(replace: PatchFunction) -> None:
+def reassign_slots_while_primary_down(replace: PatchFunction) -> None:
     """Reassign a shard's slots while its former primary is down."""
     replace(ordinary.possible_data_holders, _return_empty_list)
 
 
-def copy_a_stranger(replace: PatchFunction) -> None:
+def sync_from_unknown_node(replace: PatchFunction) -> None:
     """Let a replica sync from whichever node has its primary's address."""
     replace(replica.is_expected_primary, always_true)
 
@@ -120,7 +120,7 @@ def take_over_without_proof(replace: PatchFunction) -> None:
     replace(layout.is_replaced, lambda node, _: node.presence >= Presence.LONG_SILENT)
 
 
-def give_up_in_minority(replace: PatchFunction) -> None:
+def reassign_slots_in_minority(replace: PatchFunction) -> None:
     """Let nodes in a long-lasting minority partition continue without the others."""
     replace(layout.is_overdue_for_replacement, lambda node, _: node.presence is Presence.OVERDUE)
 
@@ -145,7 +145,7 @@ def keep_any_witness(replace: PatchFunction) -> None:
     replace(durable.plan_witness_appointments, _return_empty_list)
 
 
-def ready_while_copying(replace: PatchFunction) -> None:
+def ready_during_full_sync(replace: PatchFunction) -> None:
     """Report a replica as ready during its initial sync because it's healthy."""
     behind = readiness.link_not_ready_reason
     replace(behind, lambda state: None if state is replica.LinkState.SYNC else behind(state))
@@ -175,12 +175,12 @@ def swap_without_gain(replace: PatchFunction) -> None:
     replace(placement._beneficial_replica_swaps, exchanges)
 
 
-def fight_the_person(replace: PatchFunction) -> None:
+def undo_manual_slot_moves(replace: PatchFunction) -> None:
     """Immediately move back slots that an operator has moved."""
     replace(core.Planner.on_manual_change, do_nothing, only_in=core.Planner)
 
 
-def ask_before_filling(replace: PatchFunction) -> None:
+def empty_node_waits_for_consent(replace: PatchFunction) -> None:
     """Make an empty node wait for consent from nodes that compute a different plan."""
     replace(core.needs_no_consent, always_false)
 
@@ -207,11 +207,13 @@ def _bug_search(checkers: str, faults: str, first_seed: int = 0, **overrides: ob
 
 #: Each bug is detected by at least one of the seeds 0 to 199.
 BUG_SEARCHES: Final[dict[Callable[[PatchFunction], None], BugSearch]] = {
-    found_by_majority: _bug_search("one", "all", 1, lists_all=False, spare_count=0),
-    found_without_silent_addresses: _bug_search("one", "all", 1, lists_all=True, spare_count=2),
+    form_cluster_by_majority: _bug_search("one", "all", 1, lists_all=False, spare_count=0),
+    form_cluster_despite_silent_addresses: _bug_search(
+        "one", "all", 1, lists_all=True, spare_count=2
+    ),
     act_without_consent: _bug_search("turns", ""),
     # With high latency, the acting node misses that the shape has changed again.
-    yes_binds_nobody: _bug_search(
+    consent_to_two_steps: _bug_search(
         "turns",
         "shape",
         6,
@@ -224,32 +226,32 @@ BUG_SEARCHES: Final[dict[Callable[[PatchFunction], None], BugSearch]] = {
         late_percent=0,
         copy_ms=0,
     ),
-    ignore_cluster_id: _bug_search("one", "stranger"),
+    ignore_cluster_id: _bug_search("one", "foreign-node"),
     shape_from_dns: _bug_search("still", "dns", 13, lists_all=True),
     shape_from_command_line: _bug_search("still", "shape restart", 13, fault_count=5),
-    forget_at_once: _bug_search("still", "restart", 6),
+    forget_node_immediately: _bug_search("still", "restart", 6),
     leave_before_in_sync: _bug_search("kept", "shape", copy_ms=8_000),
     move_to_shard_without_replicas: _bug_search("kept", "shape", 27),
-    give_up_by_time_with_aof: _bug_search(
+    reassign_slots_despite_aof: _bug_search(
         "kept", "restart outage", 21, shape=Shape(3, 0), has_aof=True, spare_count=2
     ),
-    give_up_beside_silent_node: _bug_search(
+    reassign_slots_while_primary_down: _bug_search(
         "kept", "successor", 8, shape=Shape(3, 1), fault_count=1
     ),
-    copy_a_stranger: _bug_search("kept", "stranger", 6),
+    sync_from_unknown_node: _bug_search("kept", "foreign-node", 6),
     take_over_without_proof: _bug_search("owners still", "partition outage", 3),
-    give_up_in_minority: _bug_search(
+    reassign_slots_in_minority: _bug_search(
         "owners", "partition outage", 23, shape=Shape(3, 0), has_aof=False, spare_count=4
     ),
     take_over_durable: _bug_search("owners", "wipe", is_durable=True, has_aof=True),
     leave_without_release: _bug_search("members", "shape", 1, is_durable=True, has_aof=True),
     swap_with_one_disk: _bug_search("members", "shape", 9, is_durable=True, has_aof=True),
     keep_any_witness: _bug_search("members", "", is_durable=True, has_aof=True),
-    ready_while_copying: _bug_search("ready", "rolling", 2, copy_ms=15_000, shape=Shape(2, 1)),
+    ready_during_full_sync: _bug_search("ready", "rolling", 2, copy_ms=15_000, shape=Shape(2, 1)),
     hand_over_to_stopping: _bug_search("ready", "stop", shape=Shape(3, 2)),
     swap_without_gain: _bug_search("ends", "", 4, zone_count=2),
-    fight_the_person: _bug_search("still", "person"),
-    ask_before_filling: _bug_search("ends", "version"),
+    undo_manual_slot_moves: _bug_search("still", "manual-move"),
+    empty_node_waits_for_consent: _bug_search("ends", "version"),
     ignore_primaries_per_zone: _bug_search("spread", "restart", zone_count=3),
 }
 BUGS: Final[dict[str, Bug]] = {bug.__name__: bug for bug in BUG_SEARCHES}

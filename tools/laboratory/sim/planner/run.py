@@ -93,9 +93,9 @@ class Run:
             world.write()
             kind = rng.choice(kinds)
             world.log_line(f"** {kind}")
-            getattr(self, "_shape_change" if kind == "shape" else f"_{kind}")()
+            getattr(self, "_shape_change" if kind == "shape" else f"_{kind.replace('-', '_')}")()
             world.checks.last_fault_at = world.now
-            world.checks.may_have_forgotten_manual_move |= kind != "person"
+            world.checks.may_have_forgotten_manual_move |= kind != "manual-move"
         while self._scheduled_repairs:
             self._round()
         if self._had_manual_move:
@@ -341,7 +341,7 @@ class Run:
             self._random_duration() + 5_000, partial(setattr, world, "wrong_addresses", None)
         )
 
-    def _stranger(self) -> None:
+    def _foreign_node(self) -> None:
         world, address = self.world, NO_ADDRESS
         if not world.are_all_in_state(PlanState.DONE):
             return
@@ -377,7 +377,7 @@ class Run:
                 world.remove(number)
             world.checks.may_copy_data = True
 
-    def _person(self) -> None:
+    def _manual_move(self) -> None:
         world = self.world
         owners = [node for node in world.nodes.values() if len(node.myself.slots) > 1]
         if (

@@ -20,9 +20,9 @@ FAULTS: Final = {
     "partition": "some nodes are cut off from the others",
     "outage": "faults last longer than cluster-replace-after",
     "dns": "DNS returns no addresses, stale addresses, or an incomplete list",
-    "stranger": "another cluster's node appears in DNS, or takes a dead primary's address",
+    "foreign-node": "another cluster's node appears in DNS, or takes a dead primary's address",
     "shape": "the cluster is resized, nodes are added, and spares are removed",
-    "person": "an operator moves slots manually",
+    "manual-move": "an operator moves slots manually",
     "version": "half of the nodes run a different planner version, until one is replaced",
 }
 #: With at least this many nodes, a run forms a cluster, loses a zone and recovers.
