@@ -29,87 +29,147 @@ def test_lint_finds_no_violations_in_clean_tree(tmp_path: Path) -> None:
 
 
 VIOLATION_CASES = {
-    "layers": ("node/a.py", "from .runtime import server\n", "imports clustrio.node.runtime"),
-    "layers, absolute": (
+    "check_layers": ("node/a.py", "from .runtime import server\n", "imports clustrio.node.runtime"),
+    "check_layers, absolute": (
         "node/a.py",
         "import clustrio.tools.laboratory.sim\n",
         "imports point only down",
     ),
-    "layers, subdirectories": (
+    "check_layers, subdirectories": (
         "node/runtime/system/a.py",
         "from ..clients import dataplane\n",
         "imports point only down",
     ),
-    "layers, main": ("node/a.py", "from .__main__ import main\n", "imports point only down"),
-    "layers, in a function": (
+    "check_layers, main": ("node/a.py", "from .__main__ import main\n", "imports point only down"),
+    "check_layers, in a function": (
         "node/a.py",
         "def f() -> None:\n    from ..tests import x\n",
         "imports point only down",
     ),
-    "layers, types": (
+    "check_layers, types": (
         "node/errors.py",
         "from typing import TYPE_CHECKING\nif TYPE_CHECKING:\n    from .machine import Machine\n",
         "imports point only down",
     ),
-    "purity": ("node/a.py", "import time\n", "imports time in a pure package: `now`"),
-    "purity, from": ("node/a.py", "from os.path import join\n", "imports os in a pure"),
-    "purity, trio": ("node/a.py", "from trio.lowlevel import x\n", "imports trio in a pure"),
-    "platform_checks": ("tools/a.py", "import sys\nprint(sys.platform)\n", "use node/platforms"),
-    "platform_checks, alias": ("tools/a.py", "from os import name as a\nprint(a)\n", "os.name"),
-    "platform_checks, module": ("tools/a.py", "from fcntl import flock\n", "fcntl.flock depends"),
-    "platform_checks, probe": ("tools/a.py", "hasattr(os, 'fork')\n", "hasattr(os, 'fork')"),
-    "platform_checks, default": ("tools/a.py", "getattr(os, 'O_BINARY', 0)\n", "O_BINARY"),
-    "platform_checks, library": ("tools/a.py", "import ctypes\nctypes.CDLL(None)\n", "CDLL"),
-    "platform_checks, features": (
+    "check_purity": ("node/a.py", "import time\n", "imports time in a pure package: `now`"),
+    "check_purity, from": ("node/a.py", "from os.path import join\n", "imports os in a pure"),
+    "check_purity, trio": ("node/a.py", "from trio.lowlevel import x\n", "imports trio in a pure"),
+    "check_platform_dependencies": (
+        "tools/a.py",
+        "import sys\nprint(sys.platform)\n",
+        "use node/platforms",
+    ),
+    "check_platform_dependencies, alias": (
+        "tools/a.py",
+        "from os import name as a\nprint(a)\n",
+        "os.name",
+    ),
+    "check_platform_dependencies, module": (
+        "tools/a.py",
+        "from fcntl import flock\n",
+        "fcntl.flock depends",
+    ),
+    "check_platform_dependencies, probe": (
+        "tools/a.py",
+        "hasattr(os, 'fork')\n",
+        "hasattr(os, 'fork')",
+    ),
+    "check_platform_dependencies, default": (
+        "tools/a.py",
+        "getattr(os, 'O_BINARY', 0)\n",
+        "O_BINARY",
+    ),
+    "check_platform_dependencies, library": (
+        "tools/a.py",
+        "import ctypes\nctypes.CDLL(None)\n",
+        "CDLL",
+    ),
+    "check_platform_dependencies, features": (
         "tools/a.py",
         "from ..node import platforms\nprint(platforms.USES_LINUX_FEATURES)\n",
         "USES_LINUX_FEATURES depends on the platform",
     ),
-    "platform_checks, tests": (
+    "check_platform_dependencies, tests": (
         "tests/a.py",
         "import select, sys\nprint(sys.platform.startswith('linux'))\n",
         "use tests/support/platforms.py",
     ),
-    "system_calls": ("node/runtime/a.py", "import os\nos.fsync(1)\n", "os.fsync uses the system"),
-    "system_calls, from": ("node/runtime/a.py", "from time import sleep\nsleep(1)\n", "time.sleep"),
-    "system_calls, path": ("node/runtime/a.py", "import os.path\nos.path.isdir('a')\n", "isdir"),
-    "system_calls, open": ("node/runtime/a.py", "open('a', 'rb')\n", "open uses the system"),
-    "built_in_modules": (
+    "check_system_calls": (
+        "node/runtime/a.py",
+        "import os\nos.fsync(1)\n",
+        "os.fsync uses the system",
+    ),
+    "check_system_calls, from": (
+        "node/runtime/a.py",
+        "from time import sleep\nsleep(1)\n",
+        "time.sleep",
+    ),
+    "check_system_calls, path": (
+        "node/runtime/a.py",
+        "import os.path\nos.path.isdir('a')\n",
+        "isdir",
+    ),
+    "check_system_calls, open": ("node/runtime/a.py", "open('a', 'rb')\n", "open uses the system"),
+    "check_built_in_extension_imports": (
         "node/modules/a.py",
         "from .b import c\nfrom ...extension import d\nfrom ...extension.unstable import e\n"
         "from ..errors import SYNTAX\n",
         "a.py:5: imports clustrio.node.errors.SYNTAX: use clustrio.extension",
     ),
-    "banned_imports": ("node/runtime/a.py", "import asyncio\n", "use trio"),
-    "banned_imports, mocks": ("tests/a.py", "from unittest.mock import Mock\n", "use a fake"),
-    "banned_names, variable": ("node/a.py", "msg = 1\n", "'msg': message"),
-    "banned_names, argument": ("node/a.py", "def f(idx: int) -> None: ...\n", "'idx': index"),
-    "banned_names, class": ("node/a.py", "class ConnTable: ...\n", "'conn': connection"),
-    "banned_names, module": ("node/utils.py", "", "'utils': what they do"),
-    "columns": ("node/a.py", "#" * 101 + "\n", "101 columns"),
-    "leftovers": ("node/a.py", "# TO" + "DO: later\n", "do it, or open an issue"),
-    "machine_paths": ("node/a.py", "a = '/ho" + "me/someone/x'\n", "one machine only"),
-    "notes_on_attributes": ("node/a.py", 'a = 1\n"""One."""\n', "write `#: ...` above"),
-    "silent_except": ("node/a.py", "try: ...\nexcept Exception: pass\n", "drops Exception"),
-    "silent_except, bare": ("node/a.py", "try: ...\nexcept: pass\n", "drops everything"),
-    "default_encodings": ("node/a.py", "path.read_text(errors='replace')\n", "default encoding"),
-    "default_encodings, open": ("node/a.py", "path.open('w')\n", "default encoding"),
-    "default_encodings, pipe": ("node/a.py", "run(words, text=True)\n", "default encoding"),
-    "foreign_parts": ("node/a.py", "machine.gate.check = None\n", "sets machine.gate.check"),
-    "sleeping_tests": ("tests/a.py", "import time\ntime.sleep(1)\n", "hand in a later `now`"),
-    "lengths, file": ("node/a.py", "a = 1\n" * 501, "501 lines, 500 at most"),
-    "lengths, class": ("node/a.py", "class add:\n" + "    a = 1\n" * 1000, "1001 lines, 1000 at"),
-    "lengths, function": (
+    "check_banned_imports": ("node/runtime/a.py", "import asyncio\n", "use trio"),
+    "check_banned_imports, mocks": ("tests/a.py", "from unittest.mock import Mock\n", "use a fake"),
+    "check_banned_names, variable": ("node/a.py", "msg = 1\n", "'msg': message"),
+    "check_banned_names, argument": ("node/a.py", "def f(idx: int) -> None: ...\n", "'idx': index"),
+    "check_banned_names, class": ("node/a.py", "class ConnTable: ...\n", "'conn': connection"),
+    "check_banned_names, module": ("node/utils.py", "", "'utils': what they do"),
+    "check_line_length": ("node/a.py", "#" * 101 + "\n", "101 columns"),
+    "check_unfinished_work_markers": (
+        "node/a.py",
+        "# TO" + "DO: later\n",
+        "do it, or open an issue",
+    ),
+    "check_machine_specific_paths": (
+        "node/a.py",
+        "a = '/ho" + "me/someone/x'\n",
+        "one machine only",
+    ),
+    "check_attribute_docstrings": ("node/a.py", 'a = 1\n"""One."""\n', "write `#: ...` above"),
+    "check_silent_except": ("node/a.py", "try: ...\nexcept Exception: pass\n", "drops Exception"),
+    "check_silent_except, bare": ("node/a.py", "try: ...\nexcept: pass\n", "drops everything"),
+    "check_default_encodings": (
+        "node/a.py",
+        "path.read_text(errors='replace')\n",
+        "default encoding",
+    ),
+    "check_default_encodings, open": ("node/a.py", "path.open('w')\n", "default encoding"),
+    "check_default_encodings, pipe": ("node/a.py", "run(words, text=True)\n", "default encoding"),
+    "check_nested_attribute_assignments": (
+        "node/a.py",
+        "machine.gate.check = None\n",
+        "sets machine.gate.check",
+    ),
+    "check_sleeps_in_tests": (
+        "tests/a.py",
+        "import time\ntime.sleep(1)\n",
+        "hand in a later `now`",
+    ),
+    "check_code_length, file": ("node/a.py", "a = 1\n" * 501, "501 lines, 500 at most"),
+    "check_code_length, class": (
+        "node/a.py",
+        "class add:\n" + "    a = 1\n" * 1000,
+        "1001 lines, 1000 at",
+    ),
+    "check_code_length, function": (
         "node/a.py",
         "class A:\n    def f(self) -> None:\n" + "        self.f()\n" * 70,
         "f has 71 lines, 70 at most",
     ),
-    "lengths, Cython": (
+    "check_code_length, Cython": (
         "node/a.pxi",
         "cdef inline int add(int a) except -1:\n" + "    add(a)\n" * 70,
         "add has 71 lines, 70 at most",
     ),
-    "rooted": ("a.py", "", "move it into a package"),
+    "check_root_modules": ("a.py", "", "move it into a package"),
 }
 
 
@@ -178,7 +238,7 @@ def test_lint_detects_import_cycle(tmp_path: Path) -> None:
 
 
 def test_every_lint_rule_has_violation_test_case() -> None:
-    planted = {name.partition(",")[0] for name in VIOLATION_CASES} | {"docstring"}
+    planted = {name.partition(",")[0] for name in VIOLATION_CASES} | {"check_module_docstring"}
     assert {law.__name__ for law in LINT_RULES} <= planted
 
 

@@ -213,7 +213,7 @@ def restore_from(trial: ClusterUnderTest) -> None:
         release.uninstall()
 
 
-def additions(trial: ClusterUnderTest) -> None:
+def pod_additions(trial: ClusterUnderTest) -> None:
     """One rolling upgrade adds an extension, a sidecar and more, and changes the volume size."""
     release = _release(trial)
     release.create("configmap", "additions", {"greeting.py": _EXTENSION, "name": "world"})

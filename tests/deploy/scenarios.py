@@ -15,7 +15,7 @@ from clustrio.tools.dev.bench.backup import FIRST_COUNTER_KEY, SECOND_COUNTER_KE
 
 from ..support.waiting import wait_for
 from .chart_scenarios import (
-    additions,
+    pod_additions,
     restore_from,
     rotate_certificates,
     rotate_cluster_secret,
@@ -150,7 +150,7 @@ def _count_premature_removals(trial: ClusterUnderTest) -> Iterator[None]:
     trial.count("pods removed before they were empty", early, detail=f"of {len(removed)}")
 
 
-def shapes(trial: ClusterUnderTest) -> None:
+def reshape(trial: ClusterUnderTest) -> None:
     with trial.under_write_load(), _count_premature_removals(trial):
         for shards, replicas in _SHAPES:
             started_at = time.time()
@@ -169,7 +169,7 @@ def _wait_for_plan_step(trial: ClusterUnderTest, step_text: str) -> None:
     trial.wait_for_planner(has_begun)
 
 
-def hasty_shapes(trial: ClusterUnderTest) -> None:
+def overlapping_reshapes(trial: ClusterUnderTest) -> None:
     """Request each shape while the previous change is still in progress."""
     with trial.under_write_load(), _count_premature_removals(trial):
         for shards, replicas in _SHAPES:
@@ -185,7 +185,7 @@ def upgrade_while_growing(trial: ClusterUnderTest) -> None:
         assert (failure := trial.deployment.reshape(3, 1)) == "", failure
 
 
-def no_room(trial: ClusterUnderTest) -> None:
+def shrink_without_capacity(trial: ClusterUnderTest) -> None:
     before = {}
     for address in trial.addresses():
         with trial.connect(address) as node:
@@ -274,7 +274,7 @@ def _wait_seconds(seconds: float) -> None:
     wait_for(lambda: time.monotonic() > deadline)
 
 
-def strangers(trial: ClusterUnderTest) -> None:
+def address_reuse(trial: ClusterUnderTest) -> None:
     """A primary's address is reused by a node with another secret, and then by a node of another
     cluster.
     """
@@ -301,7 +301,7 @@ def strangers(trial: ClusterUnderTest) -> None:
         trial.count("keys lost", trial.count_missing_keys(trial.keys))
 
 
-def flood(trial: ClusterUnderTest) -> None:
+def write_past_maxmemory(trial: ClusterUnderTest) -> None:
     """Write far more than fits into memory, while a replica does a full sync from a primary at its
     limit.
     """
@@ -331,7 +331,7 @@ def flood(trial: ClusterUnderTest) -> None:
         trial.count("keys lost", trial.count_missing_keys(trial.keys))
 
 
-def wrong_upgrade(trial: ClusterUnderTest) -> None:
+def invalid_upgrade(trial: ClusterUnderTest) -> None:
     """A misspelled directive stops the first pod that gets it, and a rollback repairs that."""
     release = trial.deployment
     assert isinstance(release, Release)
@@ -362,18 +362,25 @@ def reinstall(trial: ClusterUnderTest) -> None:
 
 
 _ROTATIONS: Final = (rotate_passwords, rotate_cluster_secret, rotate_certificates)
-_TLS_SCENARIOS: Final = (tls, *_ROTATIONS, users, restore_from, additions)
+_TLS_SCENARIOS: Final = (tls, *_ROTATIONS, users, restore_from, pod_additions)
 #: The scenarios of a setup share a cluster, in this order.
 SUITES: Final[Mapping[str, tuple[Setup, Sequence[Scenario]]]] = {
     "volumes": (
         Setup(),
         (
             *(crash, upgrade, drain, delete_all, lose_volume, lose_two_volumes, lose_shard),
-            *(shapes, hasty_shapes, upgrade_while_growing, no_room, backup, strangers),
-            *(wrong_upgrade, reinstall, flood),
+            *(
+                reshape,
+                overlapping_reshapes,
+                upgrade_while_growing,
+                shrink_without_capacity,
+                backup,
+                address_reuse,
+            ),
+            *(invalid_upgrade, reinstall, write_past_maxmemory),
         ),
     ),
-    "no-volumes": (Setup(has_volumes=False), (upgrade, drain, delete_all, flood)),
+    "no-volumes": (Setup(has_volumes=False), (upgrade, drain, delete_all, write_past_maxmemory)),
     "durable": (
         Setup(is_durable=True),
         (
@@ -383,10 +390,10 @@ SUITES: Final[Mapping[str, tuple[Setup, Sequence[Scenario]]]] = {
             delete_all,
             reinstall,
             lose_volume,
-            shapes,
-            hasty_shapes,
+            reshape,
+            overlapping_reshapes,
             backup,
-            flood,
+            write_past_maxmemory,
         ),
     ),
     # With two copies, the witness of one shard may be the primary of the other.
@@ -394,5 +401,10 @@ SUITES: Final[Mapping[str, tuple[Setup, Sequence[Scenario]]]] = {
     "tls": (Setup(has_tls=True), _TLS_SCENARIOS),
 }
 #: These scenarios need dedicated machines, the sandbox's object store, or the cluster's DNS.
-SANDBOX_ONLY_SCENARIOS: Final = (drain, backup, strangers, crash, *_TLS_SCENARIOS)
-KUBERNETES_ONLY_SCENARIOS: Final = (wrong_upgrade, reinstall, flood, *_TLS_SCENARIOS)
+SANDBOX_ONLY_SCENARIOS: Final = (drain, backup, address_reuse, crash, *_TLS_SCENARIOS)
+KUBERNETES_ONLY_SCENARIOS: Final = (
+    invalid_upgrade,
+    reinstall,
+    write_past_maxmemory,
+    *_TLS_SCENARIOS,
+)

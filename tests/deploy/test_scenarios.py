@@ -26,7 +26,7 @@ def _assert_count_within_limit(measurement: Measurement) -> None:
     [
         (Setup(), "lose_two_volumes delete_all lose_shard"),
         (Setup(has_volumes=False), "upgrade"),
-        (Setup(is_durable=True), "lose_volume hasty_shapes lose_shard"),
+        (Setup(is_durable=True), "lose_volume overlapping_reshapes lose_shard"),
     ],
     ids=["volumes", "no-volumes", "durable"],
 )

@@ -25,7 +25,7 @@ _OUTPUT_STREAM_NAMES: Final = ("stdout", "stderr")
 #: The background process imports from the same directories as the original one.
 _BOOTSTRAP_CODE: Final = (
     "import json, sys; order = json.loads(input()); sys.path[:] = order['path']; "
-    f"import {__name__} as background; sys.exit(background.carry_out(order))"
+    f"import {__name__} as background; sys.exit(background.run_launch_spec(order))"
 )
 
 
@@ -104,7 +104,7 @@ class _ForwardedStream(io.TextIOBase):
         return len(text)
 
 
-def carry_out(launch_spec: Mapping[str, Any]) -> int:
+def run_launch_spec(launch_spec: Mapping[str, Any]) -> int:
     """Run the function that `run_in_background` names. This runs in the background process."""
     reporter = _StartupPipe(os.fdopen(os.dup(1), "wb"))
     # The nodes must not inherit the pipes.

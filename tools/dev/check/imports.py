@@ -156,7 +156,7 @@ def is_name_under(name: str, banned: str) -> bool:
     return name == banned or name.startswith(banned + ".")
 
 
-def layers(source: SourceFile) -> Iterator[Violation]:
+def check_layers(source: SourceFile) -> Iterator[Violation]:
     """Report imports from a higher layer."""
     own = _layer_of_source(source)
     for line, name in imports_of(source, with_types=True):
@@ -212,7 +212,7 @@ def _module_name(path: str) -> str:
     )
 
 
-def purity(source: SourceFile) -> Iterator[Violation]:
+def check_purity(source: SourceFile) -> Iterator[Violation]:
     """Report uses of clocks, randomness, files or sockets below `node/runtime/`."""
     if (layer := _layer_of_source(source)) is None or layer > PURE_LAYER_MAX:
         return
@@ -226,7 +226,7 @@ def purity(source: SourceFile) -> Iterator[Violation]:
                 yield Violation(source.path, line, f"imports {banned} in a pure package: {instead}")
 
 
-def built_in_modules(source: SourceFile) -> Iterator[Violation]:
+def check_built_in_extension_imports(source: SourceFile) -> Iterator[Violation]:
     """Restrict built-in extensions to importing `clustrio.extension` and each other."""
     if not source.path.startswith(_BUILT_IN_EXTENSIONS_DIRECTORY):
         return
@@ -238,7 +238,7 @@ def built_in_modules(source: SourceFile) -> Iterator[Violation]:
             )
 
 
-def banned_imports(source: SourceFile) -> Iterator[Violation]:
+def check_banned_imports(source: SourceFile) -> Iterator[Violation]:
     """Report imports of modules that have a better replacement."""
     for line, name in imports_of(source):
         for banned, instead in BANNED_IMPORTS.items():
@@ -246,7 +246,7 @@ def banned_imports(source: SourceFile) -> Iterator[Violation]:
                 yield Violation(source.path, line, f"imports {banned}: use {instead}")
 
 
-def rooted(source: SourceFile) -> Iterator[Violation]:
+def check_root_modules(source: SourceFile) -> Iterator[Violation]:
     """Report modules in the repository root."""
     if "/" not in source.path and source.path not in _ALLOWED_ROOT_FILES:
         yield Violation(source.path, 1, "a module at the root: move it into a package")

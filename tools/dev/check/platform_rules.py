@@ -92,7 +92,7 @@ def _feature_probes(source: SourceFile) -> Iterator[tuple[int, str]]:
                 yield node.lineno, ast.unparse(node)
 
 
-def platform_checks(source: SourceFile) -> Iterator[Violation]:
+def check_platform_dependencies(source: SourceFile) -> Iterator[Violation]:
     """Report code outside `node/platforms` that depends on the operating system."""
     if source.path.startswith(_EXEMPT_PATHS):
         return
@@ -110,7 +110,7 @@ def platform_checks(source: SourceFile) -> Iterator[Violation]:
         yield Violation(source.path, line, f"{name} depends on the platform: use {location}")
 
 
-def system_calls(source: SourceFile) -> Iterator[Violation]:
+def check_system_calls(source: SourceFile) -> Iterator[Violation]:
     """Report calls to the operating system in `node/runtime`, which would escape the simulator."""
     if not source.path.startswith("node/runtime/"):
         return

@@ -17,16 +17,16 @@ from typing import Final
 
 from .. import REPOSITORY_ROOT
 from .imports import (
-    banned_imports,
-    built_in_modules,
+    check_banned_imports,
+    check_built_in_extension_imports,
     check_import_cycles,
+    check_layers,
+    check_purity,
+    check_root_modules,
     imports_of,
     is_name_under,
-    layers,
-    purity,
-    rooted,
 )
-from .platform_rules import platform_checks, system_calls
+from .platform_rules import check_platform_dependencies, check_system_calls
 from .sources import SourceFile, Violation, read_sources, walk
 from .words import BANNED_WORDS, THIRD_PARTY_NAMES
 
@@ -77,7 +77,7 @@ def _split_identifier(name: str) -> list[str]:
     return re.sub(r"(?<=[a-z0-9])(?=[A-Z])", "_", name).lower().split("_")
 
 
-def banned_names(source: SourceFile) -> Iterator[Violation]:
+def check_banned_names(source: SourceFile) -> Iterator[Violation]:
     """Report abbreviations and vague words in names."""
     if source.path.startswith(_NAME_CHECK_EXEMPT_PREFIX):
         return
@@ -99,7 +99,7 @@ def banned_names(source: SourceFile) -> Iterator[Violation]:
 # --- text ----------------------------------------------------------------------------------------
 
 
-def docstring(source: SourceFile) -> Iterator[Violation]:
+def check_module_docstring(source: SourceFile) -> Iterator[Violation]:
     """Report modules without a docstring."""
     if not source.is_python or (not source.text and source.path.startswith("tests/")):
         # Packages of tests need no description.
@@ -108,14 +108,14 @@ def docstring(source: SourceFile) -> Iterator[Violation]:
         yield Violation(source.path, 1, "opens without a docstring: say what the module owns")
 
 
-def columns(source: SourceFile) -> Iterator[Violation]:
+def check_line_length(source: SourceFile) -> Iterator[Violation]:
     """Report lines that are too long to view two files side by side."""
     for number, line in enumerate(source.text.splitlines(), 1):
         if len(line) > COLUMNS_MAX:
             yield Violation(source.path, number, f"{len(line)} columns, {COLUMNS_MAX} at most")
 
 
-def lengths(source: SourceFile) -> Iterator[Violation]:
+def check_code_length(source: SourceFile) -> Iterator[Violation]:
     """Report long files and functions. Comments and docstrings don't count."""
     prose = source.prose_lines()
     count = source.text.count("\n") - len(prose)
@@ -133,21 +133,21 @@ def lengths(source: SourceFile) -> Iterator[Violation]:
             yield Violation(source.path, line, excess)
 
 
-def leftovers(source: SourceFile) -> Iterator[Violation]:
+def check_unfinished_work_markers(source: SourceFile) -> Iterator[Violation]:
     """Report markers of unfinished work."""
     for number, line in enumerate(source.text.splitlines(), 1):
         if found := _UNFINISHED_WORK_MARKER.search(line):
             yield Violation(source.path, number, f"{found[0]} left: do it, or open an issue")
 
 
-def machine_paths(source: SourceFile) -> Iterator[Violation]:
+def check_machine_specific_paths(source: SourceFile) -> Iterator[Violation]:
     """Report machine-specific paths."""
     for number, line in enumerate(source.text.splitlines(), 1):
         if found := _MACHINE_PATH.search(line):
             yield Violation(source.path, number, f"{found[0]}... is a path of one machine only")
 
 
-def notes_on_attributes(source: SourceFile) -> Iterator[Violation]:
+def check_attribute_docstrings(source: SourceFile) -> Iterator[Violation]:
     """Report attribute docstrings, which should be `#:` comments above the attribute."""
     for node in ast.walk(source.tree):
         body = getattr(node, "body", None)
@@ -160,7 +160,7 @@ def notes_on_attributes(source: SourceFile) -> Iterator[Violation]:
 # --- behavior -------------------------------------------------------------------------------------
 
 
-def silent_except(source: SourceFile) -> Iterator[Violation]:
+def check_silent_except(source: SourceFile) -> Iterator[Violation]:
     """Report broad exception handlers that do nothing."""
     for node in walk(source.tree):
         if not isinstance(node, ast.ExceptHandler):
@@ -171,7 +171,7 @@ def silent_except(source: SourceFile) -> Iterator[Violation]:
             yield Violation(source.path, node.lineno, f"drops {caught}: name the error, or report")
 
 
-def default_encodings(source: SourceFile) -> Iterator[Violation]:
+def check_default_encodings(source: SourceFile) -> Iterator[Violation]:
     """Report text I/O in shipped code that uses the default encoding, a legacy one on Windows."""
     if source.path.startswith(_NOT_SHIPPED):
         return
@@ -199,7 +199,7 @@ def _uses_default_encoding(call: ast.Call) -> bool:
     return _TEXT_MODE.fullmatch(ast.unparse(mode)) is not None
 
 
-def foreign_parts(source: SourceFile) -> Iterator[Violation]:
+def check_nested_attribute_assignments(source: SourceFile) -> Iterator[Violation]:
     """Report assignments to another object's nested attributes. Increments are allowed."""
     if not source.path.startswith("node/"):
         return
@@ -213,7 +213,7 @@ def foreign_parts(source: SourceFile) -> Iterator[Violation]:
                     yield Violation(source.path, node.lineno, f"sets {text}: call a method instead")
 
 
-def sleeping_tests(source: SourceFile) -> Iterator[Violation]:
+def check_sleeps_in_tests(source: SourceFile) -> Iterator[Violation]:
     """Report sleeps in tests that don't use real processes or sockets."""
     if not source.path.startswith("tests/") or source.path == _WAIT_FUNCTIONS_FILE:
         return
@@ -229,24 +229,24 @@ def sleeping_tests(source: SourceFile) -> Iterator[Violation]:
 
 LintRule = Callable[[SourceFile], Iterator[Violation]]
 LINT_RULES: Final[Sequence[LintRule]] = (
-    layers,
-    purity,
-    platform_checks,
-    system_calls,
-    built_in_modules,
-    banned_imports,
-    rooted,
-    banned_names,
-    docstring,
-    columns,
-    lengths,
-    leftovers,
-    machine_paths,
-    notes_on_attributes,
-    silent_except,
-    default_encodings,
-    foreign_parts,
-    sleeping_tests,
+    check_layers,
+    check_purity,
+    check_platform_dependencies,
+    check_system_calls,
+    check_built_in_extension_imports,
+    check_banned_imports,
+    check_root_modules,
+    check_banned_names,
+    check_module_docstring,
+    check_line_length,
+    check_code_length,
+    check_unfinished_work_markers,
+    check_machine_specific_paths,
+    check_attribute_docstrings,
+    check_silent_except,
+    check_default_encodings,
+    check_nested_attribute_assignments,
+    check_sleeps_in_tests,
 )
 
 
