@@ -47,7 +47,7 @@ class SavedParts(Iterator[Any]):
         """Return the next part as an integer. Raise ValueError if it's out of range."""
         number = self._next_of_type(int)
         if not minimum <= number <= maximum:
-            raise ValueError(f"the number {number} is not between {least} and {most}")
+            raise ValueError(f"the number {number} is not between {minimum} and {maximum}")
         return number
 
     def uint64(self) -> int:

@@ -66,8 +66,8 @@ def pause() -> ThreadJob:
 def call_all_shards(*args: bytes | str | float, allow_partial: bool = False) -> ShardRequest:
     """Send a request to every shard's primary: `replies = yield call_all_shards("X.LOCAL")`.
 
-    If a primary doesn't respond, the `yield` raises an `Error` that identifies it. If `allow_partial`
-    is true, the error is returned in place of that primary's reply instead.
+    If a primary doesn't respond, the `yield` raises an `Error` that identifies it. If
+    `allow_partial` is true, the error is returned in place of that primary's reply instead.
     """
     return ShardRequest(args, allow_partial)
 

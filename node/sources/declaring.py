@@ -89,7 +89,7 @@ class SourceFunction(Generic[P, T]):
         """
 
         def declare(function: Callable[..., W]) -> Callable[..., W]:
-            self.write, self.batch = function, batch
+            self.write, self.batch = function, batch_size
             self.confirm_ms = duration_to_ms(wait)
             self.behind_ms = 0 if self.confirm_ms else duration_to_ms(behind)
             self.is_async = self.is_async or iscoroutinefunction(function)
@@ -177,8 +177,8 @@ def source(
 
     `key` is a template that names each of the function's arguments, such as "user:{id}". Arguments
     are converted according to their type annotations. Values expire after `ttl`, which can be a
-    function of the value. If the function returns None, the miss is cached for `absent_ttl`. Clients
-    wait for up to `wait` and then receive a TRYAGAIN error, while the load continues.
+    function of the value. If the function returns None, the miss is cached for `absent_ttl`.
+    Clients wait for up to `wait` and then receive a TRYAGAIN error, while the load continues.
     """
 
     def declare(function: Callable[P, T]) -> SourceFunction[P, T]:

@@ -50,7 +50,7 @@ def test_local_cluster_serves_keys_and_all_nodes_agree_on_topology(
     for number in range(20):
         assert client.set(f"key{number}", number)
     assert client.get("key7") == b"7"
-    snapshot = cluster.snapshot()
+    snapshot = cluster.topology_snapshot()
     assert snapshot.nodes_agree
     assert len(snapshot.views) == 6
     assert str(snapshot).count("state ok") == 6
@@ -119,7 +119,7 @@ def test_local_cluster_reset_restores_nodes_roles_and_slots(cluster: LocalCluste
     cluster.pause(2)
     cluster.partition(3, [4, 5, 6])
     cluster.reset()
-    assert cluster.snapshot().nodes_agree
+    assert cluster.topology_snapshot().nodes_agree
     assert [cluster.primary_of_slot(slot).index for slot in (0, 6000, 16_383)] == [0, 1, 2]
 
 

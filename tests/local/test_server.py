@@ -387,7 +387,7 @@ if os.fork() == 0:
 parent.recv(1)
 temporary.reset()
 assert client.recv(99) == b""
-temporary.advance(1)
+temporary.advance_clock(1)
 temporary.reset()
 temporary.close()
 port = kept.port

@@ -92,11 +92,11 @@ def measure() -> Costs:
         machine=f"{platform.machine()}, Python {platform.python_version()}",
         key_bytes=round(plain - _KEY_BYTES - _VALUE_BYTES),
         expiry_bytes=round(expiring - plain),
-        node_bytes=round(empty),
+        empty_node_bytes=round(empty),
         read_us=round(read_us, 1),
         write_us=round(write_us, 1),
-        copy_bytes_per_s=round(_KEY_COUNT * plain / full_sync_s, -6),
-        move_bytes_per_s=round(_migration_bytes_per_s(plain), -6),
+        full_sync_bytes_per_s=round(_KEY_COUNT * plain / full_sync_s, -6),
+        migration_bytes_per_s=round(_migration_bytes_per_s(plain), -6),
     )
 
 

@@ -468,7 +468,7 @@ class LocalCluster:
 
     # --- inspecting the cluster -------------------------------------------------------------------
 
-    def snapshot(self) -> Snapshot:
+    def topology_snapshot(self) -> Snapshot:
         """Return every node's current view of the cluster."""
         return take_snapshot(self.nodes)
 
@@ -493,7 +493,7 @@ class LocalCluster:
             if slot in own.slots:
                 claims.append((own.config_epoch, node))
         if not claims:
-            raise LocalServerError(f"no node serves slot {slot}:\n{self.snapshot()}")
+            raise LocalServerError(f"no node serves slot {slot}:\n{self.topology_snapshot()}")
         return max(claims, key=lambda claim: claim[0])[1]
 
     def current_primaries(self) -> list[Node]:
@@ -1045,7 +1045,7 @@ class LocalCluster:
                 return
         raise LocalServerError(
             "cannot restore the original roles: a primary failed over after every restart:\n"
-            f"{self.snapshot()}{busy_machine_hint()}"
+            f"{self.topology_snapshot()}{busy_machine_hint()}"
         )
 
     def _restart_empty(self) -> None:

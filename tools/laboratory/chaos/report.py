@@ -97,7 +97,8 @@ def stats_rows(stats: RunStats) -> list[tuple[str, str, str]]:
     linearizable_keys = stats.checked_keys - stats.not_linearizable_keys - stats.inconclusive_keys
     return [
         ("requests", f"{stats.operations:,}",
-         f"{stats.refused_operations:,} refused, {stats.unknown_outcomes:,} with an unknown outcome"),
+         f"{stats.refused_operations:,} refused, "
+         f"{stats.unknown_outcomes:,} with an unknown outcome"),
         ("lost writes", f"{stats.lost_writes:,} of {stats.acknowledged_writes:,}",
          "acknowledged, but missing at the end; "
          f"{stats.lost_unexplained:,} not explained by asynchronous replication"),

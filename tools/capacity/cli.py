@@ -186,7 +186,7 @@ def measured_costs() -> Costs:
 
 
 def format_plan(plan: Sizing, costs: Costs) -> list[str]:
-    needed = ", ".join(f"{name} {count:,}" for name, count in plan.needed.items())
+    needed = ", ".join(f"{name} {count:,}" for name, count in plan.primaries_needed.items())
     rows = [
         ("nodes", f"{plan.nodes:,}", f"{plan.primaries:,} primaries, {plan.replicas:,} replicas"),
         ("decided by", plan.bottleneck, f"primaries needed for {needed}"),

@@ -33,15 +33,15 @@ class Costs:
     #: The memory overhead of a TTL.
     expiry_bytes: float
     #: The memory of an empty node.
-    node_bytes: float
+    empty_node_bytes: float
     #: The CPU time of a GET.
     read_us: float
     #: The CPU time of a SET with one replica.
     write_us: float
     #: The throughput of a full sync.
-    copy_bytes_per_s: float
+    full_sync_bytes_per_s: float
     #: The throughput of slot migration.
-    move_bytes_per_s: float
+    migration_bytes_per_s: float
 
 
 #: Costs for a back-of-the-envelope estimate, in which only values take space.
@@ -80,7 +80,7 @@ class Sizing:
     replicas: int
     bottleneck: str
     #: The number of primaries required for memory, CPU time and network.
-    needed: Mapping[str, int]
+    primaries_needed: Mapping[str, int]
     #: The memory of a key and of a node's data, after compression.
     bytes_per_key: float
     data_bytes_per_node: float
@@ -119,7 +119,7 @@ def make_plan(
         requests * (payload + _PROTOCOL_OVERHEAD_BYTES)
         + workload.writes_per_s * payload * replicas_per_primary
     )
-    capacity_bytes = machine.memory_bytes * machine.usable_memory_fraction - costs.node_bytes
+    capacity_bytes = machine.memory_bytes * machine.usable_memory_fraction - costs.empty_node_bytes
     if capacity_bytes <= 0:
         raise ValueError("the machine has too little memory for a single node")
     needed = {
@@ -141,17 +141,17 @@ def make_plan(
         primaries=primaries,
         replicas=primaries * replicas_per_primary,
         bottleneck=bottleneck,
-        needed=needed,
+        primaries_needed=needed,
         bytes_per_key=per_key / workload.compression_ratio,
         data_bytes_per_node=per_node,
         uncompressed_bytes_per_node=copied_bytes,
         disk_bytes_per_node=_DISK_FACTOR * machine.memory_bytes * workload.compression_ratio,
-        memory_utilization=(per_node + costs.node_bytes) / machine.memory_bytes,
+        memory_utilization=(per_node + costs.empty_node_bytes) / machine.memory_bytes,
         cpu_utilization=busy_us / 1e6 / primaries,
         network_bytes_per_s=traffic / primaries,
         slots_per_node=SLOT_COUNT / primaries,
-        full_sync_s=copied_bytes / min(costs.copy_bytes_per_s, machine.network_bytes_per_s),
+        full_sync_s=copied_bytes / min(costs.full_sync_bytes_per_s, machine.network_bytes_per_s),
         rebalance_s=uncompressed_bytes
         / (primaries + 1)
-        / min(costs.move_bytes_per_s, machine.network_bytes_per_s),
+        / min(costs.migration_bytes_per_s, machine.network_bytes_per_s),
     )

@@ -9,8 +9,8 @@ def draw_utilization_chart(plan: Sizing) -> str:
     canvas = Canvas(width=720, left=90, end_ms=1.0)
     title = f"{plan.primaries:,} primaries and {plan.replicas:,} replicas"
     canvas.heading(f"{title}, decided by {plan.bottleneck}")
-    max_primaries = max(plan.needed.values()) or 1
-    for name, count in plan.needed.items():
+    max_primaries = max(plan.primaries_needed.values()) or 1
+    for name, count in plan.primaries_needed.items():
         # The bottleneck resource is at its limit, and the others are scaled relative to it.
         share = (
             plan.memory_utilization if name == "memory" else MAX_UTILIZATION * count / max_primaries
