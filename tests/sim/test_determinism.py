@@ -10,7 +10,7 @@ from clustrio.tools.laboratory.sim.run import Run
 from clustrio.tools.laboratory.sim.swarm import draw
 
 SEED = 5
-SHORT_RUN_OPTIONS = {"safety_ms": 3_000, "node_timeout_ms": 500, "kill_fraction": 0.0}
+SHORT_RUN_OPTIONS = {"fault_phase_ms": 3_000, "node_timeout_ms": 500, "kill_fraction": 0.0}
 
 
 def digest_of(seed: int, **fixed: object) -> str:

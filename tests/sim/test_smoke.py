@@ -12,7 +12,7 @@ from clustrio.tools.laboratory.sim.verdict import Verdict
 
 from .seeds import RegressionSeed, read_seeds
 
-SHORT_RUN_OPTIONS = {"safety_ms": 4_000}
+SHORT_RUN_OPTIONS = {"fault_phase_ms": 4_000}
 
 
 @pytest.mark.slow

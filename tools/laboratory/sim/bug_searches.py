@@ -30,7 +30,7 @@ CONCURRENT_ELECTIONS: Final[Mapping[str, object]] = {
     "loss_percent": 5,
     "faults": ("kill", "slow"),
     "fault_interval_ms": 250,
-    "safety_ms": 6_000,
+    "fault_phase_ms": 6_000,
     "kill_fraction": 0.49,
     "skips_faults": False,
 }
@@ -43,7 +43,7 @@ RESHARDING: Final[Mapping[str, object]] = {
     "loss_percent": 5,
     "faults": ("reshard",),
     "fault_interval_ms": 150,
-    "safety_ms": 20_000,
+    "fault_phase_ms": 20_000,
     "kill_fraction": 0.0,
     "skips_faults": False,
 }
@@ -54,7 +54,7 @@ REPEATED_PARTITIONS: Final[Mapping[str, object]] = {
     "faults": ("partition", "isolate", "pair-partition", "one-way", "pause"),
     "fault_interval_ms": 1_000,
     "fault_length_ms": 1_000,
-    "safety_ms": 60_000,
+    "fault_phase_ms": 60_000,
     "kill_fraction": 0.0,
     "skips_faults": False,
 }
@@ -77,7 +77,7 @@ PAIRWISE_PARTITIONS: Final[Mapping[str, object]] = {
     "faults": ("pair-partition",),
     "fault_interval_ms": 1_000,
     "fault_length_ms": 5_000,
-    "safety_ms": 14_000,
+    "fault_phase_ms": 14_000,
     "kill_fraction": 0.0,
     "skips_faults": False,
 }
@@ -94,7 +94,7 @@ CONCURRENT_MANUAL_FAILOVERS: Final[Mapping[str, object]] = {
     "loss_percent": 5,
     "faults": ("failover",),
     "fault_interval_ms": 250,
-    "safety_ms": 10_000,
+    "fault_phase_ms": 10_000,
     "kill_fraction": 0.0,
     "skips_faults": False,
 }
@@ -104,7 +104,7 @@ EMPTY_PRIMARIES: Final[Mapping[str, object]] = {
     "faults": ("wipe-primary",),
     "fault_interval_ms": 3_000,
     "fault_length_ms": 200,
-    "safety_ms": 20_000,
+    "fault_phase_ms": 20_000,
     "kill_fraction": 0.0,
     "skips_faults": False,
 }
@@ -196,7 +196,7 @@ BUG_SEARCHES: Final[Mapping[str, BugSearch]] = {
             "fault_interval_ms": 400,
             "fault_length_ms": 200,
             "node_timeout_ms": 2_000,
-            "safety_ms": 8_000,
+            "fault_phase_ms": 8_000,
         },
     ),
     "old_promise_forces_full_timeout": BugSearch("drill", 40, CRASHES),

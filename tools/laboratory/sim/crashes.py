@@ -47,7 +47,7 @@ def crash_options(seed: int, fixed: Mapping[str, object]) -> RunOptions:
         uses_wire_format=rng.random() < 0.02,
         write_interval_ms=50,
         full_sync_ms=rng.choice((100, 300)),
-        safety_ms=2_000,
+        fault_phase_ms=2_000,
         fault_interval_ms=rng.choice((200, 400)),
         fault_length_ms=rng.choice((200, 500, timeout_ms)),
         faults=tuple(kind for kind in FAULTS if kind in faults),

@@ -37,7 +37,7 @@ def large_cluster_options(
         write_interval_ms=50,
         replication_lag_ms=10,
         full_sync_ms=500,
-        safety_ms=2 * timeout_ms,
+        fault_phase_ms=2 * timeout_ms,
         fault_interval_ms=timeout_ms,
         fault_length_ms=timeout_ms,
         faults=(),

@@ -132,8 +132,8 @@ class Run:
             DRILLS[options.drill](world, self.faults)
         if not options.skips_faults and options.faults:
             self._start_phase("safety")
-            self.faults.start(options.safety_ms)
-            world.run(options.safety_ms)
+            self.faults.start(options.fault_phase_ms)
+            world.run(options.fault_phase_ms)
             self._start_phase("liveness")
             self.faults.stop()
             world.heal()

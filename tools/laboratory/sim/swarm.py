@@ -75,7 +75,7 @@ class RunOptions:
     write_interval_ms: int
     replication_lag_ms: int
     full_sync_ms: int
-    safety_ms: int
+    fault_phase_ms: int
     fault_interval_ms: int
     fault_length_ms: int
     faults: tuple[str, ...]
@@ -147,7 +147,7 @@ def draw(seed: int, overrides: Mapping[str, object] | None = None) -> RunOptions
         write_interval_ms=rng.choice((25, 50, 100)),
         replication_lag_ms=rng.choice((0, 10, 200)),
         full_sync_ms=rng.choice((100, 500, 3_000)),
-        safety_ms=rng.choice((8, 12, 20)) * timeout_ms,
+        fault_phase_ms=rng.choice((8, 12, 20)) * timeout_ms,
         fault_interval_ms=rng.choice((1, 2, 4)) * timeout_ms,
         fault_length_ms=rng.choice((1, 2, 3)) * timeout_ms,
         faults=tuple(kind for kind in kinds if kind in faults),

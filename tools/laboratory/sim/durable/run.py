@@ -60,8 +60,8 @@ class Run:
         world.start_clients()
         world.run(WARMUP_MS)
         world.last_reply_at = world.queue.now
-        self.faults.start(options.safety_ms)
-        world.run(options.safety_ms)
+        self.faults.start(options.fault_phase_ms)
+        world.run(options.fault_phase_ms)
         world.heal()
         if not options.has_reliable_leases:
             return  # With such clocks, elections may repeat forever.

@@ -62,7 +62,7 @@ class Options:
     faults: tuple[str, ...]
     fault_interval_ms: int
     fault_length_ms: int
-    safety_ms: int
+    fault_phase_ms: int
     #: Whether one member of each shard with three or more stays down after the faults end.
     leaves_one: bool
     #: If nonzero, faults occur one at a time and clients must get a reply within this time.
@@ -104,7 +104,7 @@ def draw_options(seed: int, overrides: Mapping[str, object] | None = None) -> Op
         faults=tuple(faults),
         fault_interval_ms=rng.choice((300, 700, 1_500)),
         fault_length_ms=rng.choice((200, 1_000, 2_500)),
-        safety_ms=15_000,
+        fault_phase_ms=15_000,
         leaves_one=rng.random() < 0.3,
     )
     # The caller supplies the field names, so their types can't be checked statically.

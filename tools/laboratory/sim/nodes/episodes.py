@@ -303,7 +303,7 @@ class Episodes:
         cluster.heal()
 
     @_episode(1.5, needs_healthy_cluster=True)
-    def lag(self, tag: str, primary: Node) -> None:
+    def lagging_replica(self, tag: str, primary: Node) -> None:
         """one replica falls behind, and then the primary fails or restarts"""
         rng, cluster, replicas = self._rng, self._cluster, primary.replicas
         if replicas:
@@ -342,7 +342,7 @@ class Episodes:
             primary.swap_disk(old_disk)
 
     @_episode(0.3, needs_healthy_cluster=True)
-    def unmount(self, tag: str, primary: Node) -> None:
+    def empty_disks(self, tag: str, primary: Node) -> None:
         """all nodes of a shard restart with empty disks, and later with their old ones"""
         cluster, shard = self._cluster, [primary, *primary.replicas]
         has_other_shard = any(node.primary for node in self.faults.other_nodes(*shard))

@@ -267,7 +267,7 @@ class Faults:
         )
 
     @_link_fault
-    def split(self, node: Node, peer: Node) -> None:
+    def isolate_two(self, node: Node, peer: Node) -> None:
         """two nodes are cut off from all others"""
         seconds = self.duration() + 2 * self._settings.timeout_s
         self._partition([node, peer], self.other_nodes(node, peer), seconds)

@@ -81,7 +81,7 @@ _QUICK_FAULTS: Final = (
     "kill", "restart", "power", "isolate", "pause", "one-way", "failover", "crash", "sigterm",
     "rewrite",
 )  # fmt: skip
-_LINK_FAULTS: Final = ("hold-bus", "hold-data", "reset", "split")
+_LINK_FAULTS: Final = ("hold-bus", "hold-data", "reset", "isolate-two")
 
 
 def event_name(event: ProtocolEvent) -> str | None:

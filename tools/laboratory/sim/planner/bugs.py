@@ -125,7 +125,7 @@ def reassign_slots_in_minority(replace: PatchFunction) -> None:
     replace(layout.is_overdue_for_replacement, lambda node, _: node.presence is Presence.OVERDUE)
 
 
-def take_over_durable(replace: PatchFunction) -> None:
+def treat_durable_as_ordinary(replace: PatchFunction) -> None:
     """Treat a durable shard like a non-durable one."""
     replace(durable.plan_succession, ordinary.plan_succession)
 
@@ -135,12 +135,12 @@ def leave_without_release(replace: PatchFunction) -> None:
     replace(durable.needs_release, always_false)
 
 
-def swap_with_one_disk(replace: PatchFunction) -> None:
+def swap_member_without_spare(replace: PatchFunction) -> None:
     """Move one of a shard's two members to another shard without a spare to stand in."""
     replace(placement.can_spare_replica, always_true)
 
 
-def keep_any_witness(replace: PatchFunction) -> None:
+def keep_badly_placed_witness(replace: PatchFunction) -> None:
     """Leave a witness on a spare node or in the same zone as a member."""
     replace(durable.plan_witness_appointments, _return_empty_list)
 
@@ -207,9 +207,9 @@ def _bug_search(checkers: str, faults: str, first_seed: int = 0, **overrides: ob
 
 #: Each bug is detected by at least one of the seeds 0 to 199.
 BUG_SEARCHES: Final[dict[Callable[[PatchFunction], None], BugSearch]] = {
-    form_cluster_by_majority: _bug_search("one", "all", 1, lists_all=False, spare_count=0),
+    form_cluster_by_majority: _bug_search("one", "restart-all", 1, lists_all=False, spare_count=0),
     form_cluster_despite_silent_addresses: _bug_search(
-        "one", "all", 1, lists_all=True, spare_count=2
+        "one", "restart-all", 1, lists_all=True, spare_count=2
     ),
     act_without_consent: _bug_search("turns", ""),
     # With high latency, the acting node misses that the shape has changed again.
@@ -236,22 +236,24 @@ BUG_SEARCHES: Final[dict[Callable[[PatchFunction], None], BugSearch]] = {
         "kept", "restart outage", 21, shape=Shape(3, 0), has_aof=True, spare_count=2
     ),
     reassign_slots_while_primary_down: _bug_search(
-        "kept", "successor", 8, shape=Shape(3, 1), fault_count=1
+        "kept", "wipe-successor", 8, shape=Shape(3, 1), fault_count=1
     ),
     sync_from_unknown_node: _bug_search("kept", "foreign-node", 6),
     take_over_without_proof: _bug_search("owners still", "partition outage", 3),
     reassign_slots_in_minority: _bug_search(
         "owners", "partition outage", 23, shape=Shape(3, 0), has_aof=False, spare_count=4
     ),
-    take_over_durable: _bug_search("owners", "wipe", is_durable=True, has_aof=True),
+    treat_durable_as_ordinary: _bug_search("owners", "wipe", is_durable=True, has_aof=True),
     leave_without_release: _bug_search("members", "shape", 1, is_durable=True, has_aof=True),
-    swap_with_one_disk: _bug_search("members", "shape", 9, is_durable=True, has_aof=True),
-    keep_any_witness: _bug_search("members", "", is_durable=True, has_aof=True),
-    ready_during_full_sync: _bug_search("ready", "rolling", 2, copy_ms=15_000, shape=Shape(2, 1)),
+    swap_member_without_spare: _bug_search("members", "shape", 9, is_durable=True, has_aof=True),
+    keep_badly_placed_witness: _bug_search("members", "", is_durable=True, has_aof=True),
+    ready_during_full_sync: _bug_search(
+        "ready", "rolling-restart", 2, copy_ms=15_000, shape=Shape(2, 1)
+    ),
     hand_over_to_stopping: _bug_search("ready", "stop", shape=Shape(3, 2)),
     swap_without_gain: _bug_search("ends", "", 4, zone_count=2),
     undo_manual_slot_moves: _bug_search("still", "manual-move"),
-    empty_node_waits_for_consent: _bug_search("ends", "version"),
+    empty_node_waits_for_consent: _bug_search("ends", "mixed-versions"),
     ignore_primaries_per_zone: _bug_search("spread", "restart", zone_count=3),
 }
 BUGS: Final[dict[str, Bug]] = {bug.__name__: bug for bug in BUG_SEARCHES}

@@ -274,7 +274,7 @@ class Run:
                 self._save(primary, 0)
                 return
 
-    def _rolling(self) -> None:
+    def _rolling_restart(self) -> None:
         world = self.world
         while self._scheduled_repairs:
             self._round()
@@ -304,7 +304,7 @@ class Run:
         for node in self._random_running_nodes(3):
             self._take_down(node, self._random_duration(), wipes=True)
 
-    def _successor(self) -> None:
+    def _wipe_successor(self) -> None:
         world = self.world
         for node in [each for each in world.nodes.values() if each.is_up and each.myself.slots][:1]:
             self._take_down(node, 15_000)
@@ -314,13 +314,13 @@ class Run:
                 if other.is_up and not other.myself.slots.is_disjoint(node.myself.slots):
                     self._take_down(other, 0, wipes=True)
 
-    def _all(self) -> None:
+    def _restart_all(self) -> None:
         share = self._rng.choice((0, 0, 0.3, 0.8, 1))
         for node in [node for node in self.world.nodes.values() if node.is_up]:
             duration_ms = self._rng.choice((0, 1_000, 5_000))
             self._take_down(node, duration_ms, wipes=self._rng.random() < share)
 
-    def _zone(self) -> None:
+    def _zone_outage(self) -> None:
         duration_ms = self._random_duration()
         for first in self._random_running_nodes(1):
             for node in list(self.world.nodes.values()):
@@ -396,7 +396,7 @@ class Run:
             )
             world.checks.may_move_slots = world.checks.may_copy_data = True
 
-    def _version(self) -> None:
+    def _mixed_versions(self) -> None:
         world = self.world
         if (
             self._scheduled_repairs

@@ -12,18 +12,18 @@ from .....slots.planner.shape import Shape
 FAULTS: Final = {
     "restart": "a node crashes or stops, then restarts with its data, often at a new address",
     "stop": "a primary gets SIGTERM while one of its replicas is stopping",
-    "rolling": "a rolling restart; nodes may lose their disks if there are replicas",
+    "rolling-restart": "a rolling restart; nodes may lose their disks if there are replicas",
     "wipe": "nodes lose their disks, and restart empty with the same names",
-    "successor": "a primary goes down, and its successor loses its disk",
-    "all": "all nodes return at new addresses, some of them without their disks",
-    "zone": "a zone loses power",
+    "wipe-successor": "a primary goes down, and its successor loses its disk",
+    "restart-all": "all nodes return at new addresses, some of them without their disks",
+    "zone-outage": "a zone loses power",
     "partition": "some nodes are cut off from the others",
     "outage": "faults last longer than cluster-replace-after",
     "dns": "DNS returns no addresses, stale addresses, or an incomplete list",
     "foreign-node": "another cluster's node appears in DNS, or takes a dead primary's address",
     "shape": "the cluster is resized, nodes are added, and spares are removed",
     "manual-move": "an operator moves slots manually",
-    "version": "half of the nodes run a different planner version, until one is replaced",
+    "mixed-versions": "half of the nodes run a different planner version, until one is replaced",
 }
 #: With at least this many nodes, a run forms a cluster, loses a zone and recovers.
 LARGE_CLUSTER_MIN_NODES: Final = 30
