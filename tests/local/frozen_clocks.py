@@ -192,7 +192,7 @@ def test_cache_timeouts_fire_under_frozen_clock(freeze: Freeze) -> None:
             return id
 
         price.load_many(lambda ids: dict.fromkeys(ids, 5))
-        assert price.many([1, 2]) == {1: 5, 2: 5}
+        assert price.get_many([1, 2]) == {1: 5, 2: 5}
 
 
 def test_server_clock_tolerates_index_error_while_time_freeze_is_ending(

@@ -122,7 +122,7 @@ def test_error_reference_lists_only_errors_that_exist() -> None:
 def test_extension_api_reference_omits_internal_methods() -> None:
     text = dict(classes.pages())["extensions"]
     assert "::: clustrio.extension.command\n" in text
-    assert '"!^settle$"' in text
+    assert '"!^commit$"' in text
     assert '"!^beside$"' not in text
 
 

@@ -276,7 +276,7 @@ class Episodes:
         cluster, replicas = self._cluster, primary.replicas
         if not self.operator.can_migrate or len(primary.gossip.voters) < 5:
             return
-        self.triggers.arm(1, MIGRATION_STEPS[:3], ["split"])
+        self.triggers.arm(1, MIGRATION_STEPS[:3], ["isolate-two"])
         cluster.spawn(self.operator.migrate(tag, by_keys=False))
         cluster.until(lambda: any(n.is_primary for n in replicas), 4 * self._timeout_s)
         for replica in filter(lambda node: node.is_primary, replicas):
