@@ -123,7 +123,7 @@ def test_extension_api_reference_omits_internal_methods() -> None:
     text = dict(classes.pages())["extensions"]
     assert "::: clustrio.extension.command\n" in text
     assert '"!^commit$"' in text
-    assert '"!^beside$"' not in text
+    assert '"!^sibling$"' not in text
 
 
 def test_project_description_is_identical_in_readme_package_and_docs() -> None:
