@@ -10,10 +10,13 @@ from typing import Any
 
 import pytest
 
+from clustrio.gossip.members import forget_node
 from clustrio.tools.laboratory.sim.bug_injection import inject_bugs
 from clustrio.tools.laboratory.sim.nodes.cli import BUGS
 from clustrio.tools.laboratory.sim.nodes.cluster import CLASSIC_DIRECTIVES, Cluster
 from clustrio.tools.laboratory.sim.nodes.isolation import run_isolated
+
+SHORT_BAN_S = 10
 
 
 class SimulatedClusterFactory:
@@ -44,6 +47,14 @@ class SimulatedClusterFactory:
 @pytest.fixture
 def simulate(seed: int) -> SimulatedClusterFactory:
     return SimulatedClusterFactory(seed)
+
+
+@pytest.fixture
+def short_ban(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Ban forgotten nodes for `SHORT_BAN_S`, because simulating the usual minute is expensive."""
+    defaults = forget_node.__kwdefaults__ or {}
+    (name,) = defaults
+    monkeypatch.setitem(defaults, name, SHORT_BAN_S * 1000)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:
