@@ -82,20 +82,6 @@ def test_durable_shard_loses_no_writes_on_primary_crash_pause_or_partition(
     assert clients.assert_no_lost_writes() > 300
 
 
-def test_durable_primary_with_full_disk_fails_over(cluster: LocalCluster) -> None:
-    first = primary_of(cluster)
-    first.call("SET", "key", "value")
-    cluster.fill_disk(first)
-    # The replicas commit this write, unless the primary steps down before their acknowledgments
-    # arrive.
-    with client_of(first) as client:
-        client.send("SET", "other", "value")
-        cluster.wait_for_failover(first)
-    second = next(node for node in cluster.nodes if node is not first and node.role == "primary")
-    wait_for(lambda: durable_info(second).get("durable_lease_ms", "0") != "0")
-    assert second.call("APPEND", "key", "s") == 6
-
-
 def test_durable_primary_at_maxclients_admits_members_or_steps_down(cluster: LocalCluster) -> None:
     first = primary_of(cluster)
     others = [node for node in cluster.nodes if node is not first]

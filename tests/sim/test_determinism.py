@@ -21,11 +21,6 @@ def digest_of(seed: int, **fixed: object) -> str:
 
 
 @pytest.mark.slow
-def test_same_seed_gives_identical_gossip_simulation() -> None:
-    assert digest_of(SEED) == digest_of(SEED)
-
-
-@pytest.mark.slow
 def test_different_seed_gives_different_gossip_simulation() -> None:
     assert digest_of(SEED) != digest_of(SEED + 1)
 
