@@ -127,8 +127,8 @@ test-all: install ## run all tests
 test-servers: install ## install the newest Redis and Valkey for the tests; needs micromamba
 	$(BIN)/python -m clustrio.tests.support.engines
 
-test-slow: install ## run the tests that are marked slow
-	$(PYTEST) -m slow $(PYTEST_ARGUMENTS)
+test-slow: install ## run the tests that are marked slow, but not nightly
+	$(PYTEST) -m 'slow and not nightly' $(PYTEST_ARGUMENTS)
 
 test-compressed: install ## run the tests of the core and the commands with every value compressed
 	$(PYTEST_COMPRESSED) --snapshots 10 tests/node/core tests/node/commands
@@ -144,7 +144,7 @@ test-sanitized: install ## test a build of the core that checks every memory acc
 test-portable: install ## test the code that macOS and Windows use in place of Linux's features
 	CLUSTRIO_PORTABLE=1 $(PYTEST) -m 'not slow' \
 		$(addprefix tests/,cli cluster control local node/runtime platforms runtime security)
-	CLUSTRIO_PORTABLE=1 $(PYTEST) -m slow \
+	CLUSTRIO_PORTABLE=1 $(PYTEST) -m 'slow and not nightly' \
 		$(addprefix tests/,local/test_run.py platforms runtime/test_persistence.py test_smoke.py)
 
 test-nightly: test-shuffled test-windows soak mutants test-langchain ## run the expensive tests; takes hours

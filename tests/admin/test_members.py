@@ -136,7 +136,7 @@ def test_forget_removes_dead_node_from_all_members(cluster: LocalCluster, new_no
     assert all(len(node.cluster_nodes()) == 3 for node in cluster.nodes)
 
 
-@pytest.mark.parametrize("mix", ["clustrio", "mixed"])
+@pytest.mark.parametrize("mix", ["clustrio", pytest.param("mixed", marks=pytest.mark.nightly)])
 def test_failover_all_primaries_swaps_roles_in_every_shard(mix: str) -> None:
     with new_cluster(mix, 3, 1, node_timeout_ms=_LONG_NODE_TIMEOUT_MS) as cluster:
         written = write_keys(cluster, 50)

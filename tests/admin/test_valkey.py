@@ -23,7 +23,7 @@ pytestmark = [
 ]
 
 
-@pytest.fixture(params=["valkey", "mixed-valkey"])
+@pytest.fixture(params=[pytest.param("valkey", marks=pytest.mark.nightly), "mixed-valkey"])
 def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     with new_cluster(request.param, 3, 1, node_timeout_ms=8000) as cluster:
         yield cluster

@@ -8,7 +8,7 @@ from clustrio.tools.dev.bench.cache_faults import measure_fencing, measure_lost_
 from clustrio.tools.dev.bench.cache_libraries import LIBRARIES
 from clustrio.tools.dev.bench.cache_locks import measure_lock_handover
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 
 def test_stampede_benchmark_counts_one_load_for_all_clients() -> None:

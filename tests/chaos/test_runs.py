@@ -23,7 +23,10 @@ from clustrio.tools.local.internal_options import NO_RELAY
 
 pytestmark = pytest.mark.slow
 
-SERVERS = [None, pytest.param("redis-server", marks=pytest.mark.redis_server)]
+SERVERS = [
+    None,
+    pytest.param("redis-server", marks=[pytest.mark.redis_server, pytest.mark.nightly]),
+]
 
 
 def with_light_load(plan: Plan) -> Plan:

@@ -43,7 +43,7 @@ def test_new_node_forms_durable_shard_when_it_receives_slots(cluster: LocalClust
     assert cluster.nodes[1].call("GET", "{06S}") == b"value"
 
 
-@pytest.mark.parametrize("replicas", [1, 2])
+@pytest.mark.parametrize("replicas", [1, pytest.param(2, marks=pytest.mark.nightly)])
 def test_del_node_and_add_node_lose_no_writes_in_durable_cluster(replicas: int) -> None:
     with LocalCluster(
         3, replicas, mode="processes", node_timeout_ms=NODE_TIMEOUT_MS, options=DURABLE_OPTIONS

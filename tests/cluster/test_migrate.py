@@ -41,6 +41,7 @@ def assert_settled(nodes: Sequence[Node], key_count: int) -> None:
     assert "[ERR]" not in checked
 
 
+@pytest.mark.nightly
 def test_redis_cli_reshard_under_load_causes_no_client_errors() -> None:
     with running(clustrio=3) as nodes:
         with CheckedLoad(nodes[1].port) as load:

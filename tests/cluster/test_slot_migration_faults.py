@@ -72,7 +72,7 @@ class CounterClient(WorkerThreads):
 
 
 @pytest.mark.parametrize("victim", ["source", "target"])
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", [0, pytest.param(1, marks=pytest.mark.nightly)])
 def test_crash_during_atomic_migration_neither_loses_nor_duplicates_keys(
     victim: str, seed: int
 ) -> None:

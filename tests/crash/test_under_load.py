@@ -118,6 +118,7 @@ def test_kill_after_full_sync_and_promotion_loses_no_acknowledged_write(
     assert not promote_and_kill(CLUSTRIO, policy, rounds, seed)
 
 
+@pytest.mark.nightly
 def test_crash_check_detects_injected_bug_replying_before_aof_write(seed: int) -> None:
     violations = kill_while_writing(
         (*BUGGY_SERVER_COMMAND, "reply_before_the_aof"), "always", 1, seed
@@ -125,6 +126,7 @@ def test_crash_check_detects_injected_bug_replying_before_aof_write(seed: int) -
     assert any(text.startswith("lost") for text in violations)
 
 
+@pytest.mark.nightly
 def test_crash_check_detects_injected_bug_delaying_aof_after_full_sync(seed: int) -> None:
     violations = promote_and_kill(
         (*BUGGY_SERVER_COMMAND, "rewrite_after_full_sync"), "always", 1, seed

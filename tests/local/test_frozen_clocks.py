@@ -12,7 +12,11 @@ import pytest
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("is_pure", ["0", "1"], ids=["default core", "pure core"])
+@pytest.mark.parametrize(
+    "is_pure",
+    ["0", pytest.param("1", marks=pytest.mark.nightly)],
+    ids=["default core", "pure core"],
+)
 def test_frozen_clock_suite_passes_with_each_core(is_pure: str, tmp_path: Path) -> None:
     tests = Path(__file__).with_name("frozen_clocks.py")
     options = ["-x", "-p", "no:cacheprovider", f"--basetemp={tmp_path / 'tests'}"]

@@ -48,6 +48,7 @@ def test_docs_link_check_reports_only_deliberately_broken_page(site: Path) -> No
     ]
 
 
+@pytest.mark.nightly
 @requires_browser
 def test_docs_browser_check_reports_only_deliberately_broken_page(site: Path) -> None:
     pages = ["index.html", "learn/failover.html", "reference/cluster-cli.html", "bad.html"]

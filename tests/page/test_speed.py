@@ -101,6 +101,7 @@ def address() -> Iterator[str]:
             server.shutdown()
 
 
+@pytest.mark.nightly
 def test_page_frame_takes_under_16_ms_with_40_nodes_and_1000_events_per_s(address: str) -> None:
     with Browser() as browser:
         browser.open(address)
@@ -138,6 +139,7 @@ def _page_cpu_time_s(browser: Browser) -> float:
     return spent["TaskDuration"] - spent["DevToolsCommandDuration"]
 
 
+@pytest.mark.nightly
 def test_page_center_text_does_not_overlap_ring_of_40_nodes(address: str) -> None:
     """This must hold even if the window is resized while the page is paused."""
     with Browser() as browser:

@@ -35,6 +35,7 @@ def address(tmp_path_factory: pytest.TempPathFactory) -> Iterator[str]:
         yield address
 
 
+@pytest.mark.nightly
 def test_static_page_supports_replay_layouts_keyboard_and_lessons(address: str) -> None:
     """The steps build on each other, and share a browser because loading Python is slow."""
     with Browser() as browser:

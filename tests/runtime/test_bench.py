@@ -74,6 +74,7 @@ def test_quick_benchmark_run_measures_both_servers(
     assert stats[0]["first"] > 100
 
 
+@pytest.mark.nightly
 @pytest.mark.redis_server
 @pytest.mark.slow
 @pytest.mark.parametrize("name", ["EVALSHA of the token bucket", "MULTI of 10", "PUBLISH to 50"])

@@ -24,6 +24,7 @@ def test_capacity_benchmark_detects_wrong_values() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.skipif(not IS_LINUX, reason="reads /proc")
 def test_capacity_benchmark_fills_and_verifies_servers(
     tmp_path: Path, capsys: pytest.CaptureFixture[str]

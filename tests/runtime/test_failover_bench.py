@@ -47,6 +47,7 @@ def test_failover_benchmark_covers_redis_and_clustrio_with_each_fault() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.redis_server
 @pytest.mark.parametrize(
     "setting",

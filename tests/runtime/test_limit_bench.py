@@ -26,6 +26,7 @@ def test_limit_benchmark_evaluates_absolute_and_relative_goals() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.skipif(not IS_LINUX, reason="reads /proc")
 def test_limit_benchmark_run_reports_memory_and_latency(capsys: pytest.CaptureFixture[str]) -> None:
     scale = ["--maxmemory", "4", "--keys", "2000", "--seconds", "0.2"]

@@ -188,11 +188,13 @@ def test_random_sentinel_simulations_violate_no_invariants(seed: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_30_more_random_sentinel_simulations_violate_no_invariants() -> None:
     assert {seed: found for seed in range(100, 130) if (found := run_seed(seed))} == {}
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", BUGS)
 def test_sentinel_simulation_detects_injected_bugs(name: str) -> None:
     with inject_bugs(BUGS[name]):

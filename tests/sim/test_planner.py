@@ -30,6 +30,7 @@ def test_same_seed_gives_identical_planner_simulation() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_large_cluster_recovers_from_zone_loss_with_little_planner_traffic() -> None:
     """Heartbeats grow with the number of nodes, so the planner's probes are a smaller share of the
     traffic in a large cluster.
@@ -41,6 +42,7 @@ def test_large_cluster_recovers_from_zone_loss_with_little_planner_traffic() -> 
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", BUGS)
 def test_planner_simulation_detects_injected_bug(name: str) -> None:
     hunt = BUG_SEARCHES[BUGS[name]]

@@ -49,6 +49,7 @@ def test_simulated_rolling_restart_of_durable_shard_stalls_no_requests() -> None
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("bug", CANARY_BUGS)
 def test_durable_simulation_finds_injected_bug_within_seed_budget(bug: str) -> None:
     hunt = HUNTS[bug]

@@ -284,6 +284,7 @@ def test_every_command_treats_expired_keys_as_absent(seed: int) -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.skipif(not core.IS_COMPILED, reason="the pure-Python core runs already")
 def test_pure_core_treats_expired_keys_as_absent(seed: int) -> None:
     test = f"{__file__}::{test_every_command_treats_expired_keys_as_absent.__name__}"

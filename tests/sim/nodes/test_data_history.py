@@ -119,7 +119,9 @@ def test_give_up_never_blocks_restarted_primary_until_replica_is_forgotten(
     assert cluster.missing_keys(keys) == []
 
 
-@pytest.mark.parametrize(("shards", "replicas"), [(1, 2), (3, 1)])
+@pytest.mark.parametrize(
+    ("shards", "replicas"), [(1, 2), pytest.param(3, 1, marks=pytest.mark.nightly)]
+)
 def test_ten_clean_restarts_transfer_no_snapshot_and_set_nothing_aside(
     simulate: SimulatedClusterFactory, shards: int, replicas: int
 ) -> None:

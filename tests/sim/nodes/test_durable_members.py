@@ -193,7 +193,7 @@ def start_full_sync(cluster: Cluster) -> tuple[Node, Node]:
     return primary, replica
 
 
-@pytest.mark.parametrize("preamble", ["yes", "no"])
+@pytest.mark.parametrize("preamble", ["yes", pytest.param("no", marks=pytest.mark.nightly)])
 @pytest.mark.parametrize("operation", [9, 17, 25])
 def test_durable_shard_survives_crash_of_all_nodes_while_sync_replaces_aof(
     simulate: SimulatedClusterFactory, operation: int, preamble: str

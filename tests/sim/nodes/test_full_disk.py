@@ -8,7 +8,13 @@ from .conftest import SimulatedClusterFactory
 
 
 @pytest.mark.parametrize(
-    ("shards", "replicas", "durable"), [(3, 1, "no"), (1, 2, "no"), (3, 1, "yes"), (1, 2, "yes")]
+    ("shards", "replicas", "durable"),
+    [
+        (3, 1, "no"),
+        pytest.param(1, 2, "no", marks=pytest.mark.nightly),
+        pytest.param(3, 1, "yes", marks=pytest.mark.nightly),
+        (1, 2, "yes"),
+    ],
 )
 def test_replica_takes_over_from_primary_with_full_disk(
     simulate: SimulatedClusterFactory, shards: int, replicas: int, durable: str

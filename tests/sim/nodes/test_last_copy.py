@@ -76,7 +76,7 @@ def test_replica_swap_between_zones_never_leaves_shard_with_single_copy(
     assert not set_aside_files(*cluster.nodes)
 
 
-@pytest.mark.parametrize("new_keys", [0, 20])
+@pytest.mark.parametrize("new_keys", [0, pytest.param(20, marks=pytest.mark.nightly)])
 @pytest.mark.usefixtures("short_ban")
 def test_data_on_reattached_disks_is_set_aside_after_shard_was_recreated(
     simulate: SimulatedClusterFactory, tmp_path: Path, new_keys: int
@@ -149,7 +149,7 @@ def test_cluster_give_up_never_blocks_plan_until_lost_disk_is_reattached(
     assert cluster.missing_keys(keys) == []
 
 
-@pytest.mark.parametrize("is_retired", [False, True])
+@pytest.mark.parametrize("is_retired", [pytest.param(False, marks=pytest.mark.nightly), True])
 def test_former_primary_with_last_copy_of_data_is_promoted_on_return(
     simulate: SimulatedClusterFactory, is_retired: bool
 ) -> None:

@@ -27,7 +27,9 @@ def run_clustrio(*arguments: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(command, env=environment, capture_output=True, text=True)
 
 
-@pytest.mark.parametrize("first", range(0, 10, 2))
+@pytest.mark.parametrize(
+    "first", [0, 8, *(pytest.param(first, marks=pytest.mark.nightly) for first in (2, 4, 6))]
+)
 def test_sim_cluster_passes_for_sample_of_seeds(first: int, seed: int) -> None:
     # In a new process, the order of sets is fixed, so these seeds always take the same course.
     run = run_clustrio(
@@ -38,6 +40,7 @@ def test_sim_cluster_passes_for_sample_of_seeds(first: int, seed: int) -> None:
     assert re.search(r"^ +[1-9][\d,]*  replication link up$", run.stdout, re.MULTILINE)
 
 
+@pytest.mark.nightly
 def test_sim_cluster_seed_gives_same_trace_in_separate_processes() -> None:
     first, second = (run_clustrio("sim", "cluster", "--trace", "--seed=1").stdout for _ in range(2))
     assert "== no more faults" in first

@@ -39,9 +39,9 @@ def is_empty_spare(node: Node) -> bool:
     [
         (0, "no", "primary"),
         (1, "no", "primary"),
-        (1, "no", "replica"),
+        pytest.param(1, "no", "replica", marks=pytest.mark.nightly),
         (1, "yes", "primary"),
-        (1, "yes", "replica"),
+        pytest.param(1, "yes", "replica", marks=pytest.mark.nightly),
     ],
 )
 def test_spare_replaces_retired_node_without_reducing_copies(

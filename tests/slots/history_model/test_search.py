@@ -82,6 +82,7 @@ def test_no_reachable_state_of_history_model_violates_invariants(
     assert outcome.state_count > 500
 
 
+@pytest.mark.nightly
 @pytest.mark.parametrize(
     ("variant", "name", "violation"),
     [
