@@ -66,7 +66,7 @@ def archive(tracked_files: set[str], tmp_path_factory: pytest.TempPathFactory) -
     return path
 
 
-def _build_and_unpack_wheel(archive: Path, directory: Path) -> Path:
+def _build_and_unpack_wheel(archive: Path, directory: Path, *, is_compiled: bool) -> Path:
     """Build a wheel from the source distribution, unpack it, and return the directory with its
     contents.
     """
@@ -76,7 +76,7 @@ def _build_and_unpack_wheel(archive: Path, directory: Path) -> Path:
     compiler.chmod(0o755)
     command = [sys.executable, "-m", "pip", "--disable-pip-version-check", "wheel", "--quiet"]
     command += ["--no-build-isolation", "--no-deps", "--no-index", str(archive)]
-    _run(command, directory, CC=str(compiler), CLUSTRIO_PURE="0")
+    _run(command, directory, CC=str(compiler), CLUSTRIO_PURE="0" if is_compiled else "1")
     (wheel,) = directory.glob("clustrio-*.whl")
     with zipfile.ZipFile(wheel) as packed:
         packed.extractall(directory / "installed")
@@ -94,13 +94,16 @@ def test_sdist_contains_exactly_files_tracked_by_git(
     assert names - generated == tracked_files
 
 
+@pytest.mark.parametrize(
+    "is_compiled", [False, pytest.param(True, marks=pytest.mark.nightly)], ids=["pure", "compiled"]
+)
 def test_wheel_contains_all_package_files_and_runs_cluster(
-    archive: Path, tracked_files: set[str], tmp_path: Path
+    archive: Path, tracked_files: set[str], tmp_path: Path, is_compiled: bool
 ) -> None:
     """This is a single test, because every pytest worker that runs a wheel test has to compile the
     core.
     """
-    installed = _build_and_unpack_wheel(archive, tmp_path)
+    installed = _build_and_unpack_wheel(archive, tmp_path, is_compiled=is_compiled)
     packageable = {
         name
         for name in tracked_files - {"setup.py"}
@@ -113,7 +116,7 @@ def test_wheel_contains_all_package_files_and_runs_cluster(
     package = installed / "clustrio"
     names = {path.relative_to(package).as_posix() for path in package.rglob("*") if path.is_file()}
     cores = {name for name in names if name.endswith(".so")}
-    assert len(cores) == 1
+    assert len(cores) == int(is_compiled)
     assert expected - names == set()
     assert names - {*cores, "py.typed"} - packageable == set()
     others = {path.name for path in installed.rglob("*")}
@@ -121,6 +124,6 @@ def test_wheel_contains_all_package_files_and_runs_cluster(
 
     python = [sys.executable, "-m", "clustrio.node", "--version"]
     version = _run(python, tmp_path, PYTHONPATH=str(installed))
-    assert "core=compiled" in version
+    assert ("core=compiled" in version) == is_compiled
     used = _run([sys.executable, "-c", _SMOKE_TEST_SCRIPT], tmp_path, PYTHONPATH=str(installed))
     assert Path(used.strip()).is_relative_to(installed)
