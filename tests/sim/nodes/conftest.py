@@ -16,8 +16,6 @@ from clustrio.tools.laboratory.sim.nodes.cli import BUGS
 from clustrio.tools.laboratory.sim.nodes.cluster import CLASSIC_DIRECTIVES, Cluster
 from clustrio.tools.laboratory.sim.nodes.isolation import run_isolated
 
-SHORT_BAN_S = 10
-
 
 class SimulatedClusterFactory:
     """Starts simulated clusters; takes the arguments of `Cluster`."""
@@ -51,10 +49,10 @@ def simulate(seed: int) -> SimulatedClusterFactory:
 
 @pytest.fixture
 def short_ban(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Ban forgotten nodes for `SHORT_BAN_S`, because simulating the usual minute is expensive."""
+    """Ban forgotten nodes for ten seconds, because simulating the usual minute is expensive."""
     defaults = forget_node.__kwdefaults__ or {}
     (name,) = defaults
-    monkeypatch.setitem(defaults, name, SHORT_BAN_S * 1000)
+    monkeypatch.setitem(defaults, name, 10_000)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

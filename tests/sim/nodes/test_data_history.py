@@ -8,10 +8,12 @@ import pytest
 
 from clustrio.tools.laboratory.sim.nodes.cluster import Cluster, Node
 
-from .conftest import SHORT_BAN_S, SimulatedClusterFactory
+from .conftest import SimulatedClusterFactory
 from .test_last_copy import restorable_keys, set_aside_files
 
 TIMEOUT_MS = 1000
+#: Longer than the minute for which a forgotten node is banned.
+LONGER_THAN_FORGET_BAN_S = 70
 LIBRARY = "#!lua name=large\nredis.register_function('one', function() return 1 end) --" + "-" * 500
 
 
@@ -75,7 +77,6 @@ def _cluster_with_stale_stopped_replica(
     return cluster, cluster.write_keys(10)
 
 
-@pytest.mark.usefixtures("short_ban")
 def test_old_disk_reattached_after_takeover_sets_aside_only_newer_keys(
     simulate: SimulatedClusterFactory, tmp_path: Path
 ) -> None:
@@ -84,7 +85,7 @@ def test_old_disk_reattached_after_takeover_sets_aside_only_newer_keys(
     disk = primary.swap_disk()
     replica.start()
     assert cluster.until(lambda: replica.owns("key:0"), 10)
-    cluster.run(SHORT_BAN_S + 10)
+    cluster.run(LONGER_THAN_FORGET_BAN_S)
     primary.swap_disk(disk)
     assert cluster.run_until_logged("were set aside", 30)
     assert restorable_keys(primary, tmp_path) == set(keys)

@@ -227,7 +227,6 @@ def test_durable_member_that_flushed_its_data_for_full_sync_still_votes(
     assert cluster.missing_keys(keys) == []
 
 
-@pytest.mark.usefixtures("short_ban")
 def test_keys_deleted_after_leaving_durable_shard_stay_deleted_on_restart(
     simulate: SimulatedClusterFactory,
 ) -> None:

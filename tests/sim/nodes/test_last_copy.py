@@ -76,7 +76,7 @@ def test_replica_swap_between_zones_never_leaves_shard_with_single_copy(
     assert not set_aside_files(*cluster.nodes)
 
 
-@pytest.mark.parametrize("new_keys", [0, pytest.param(20, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("new_keys", [0, 20])
 @pytest.mark.usefixtures("short_ban")
 def test_data_on_reattached_disks_is_set_aside_after_shard_was_recreated(
     simulate: SimulatedClusterFactory, tmp_path: Path, new_keys: int
@@ -116,7 +116,6 @@ def test_full_sync_is_postponed_until_old_keys_can_be_set_aside(
     assert restorable_keys(primary, tmp_path) == set(keys)
 
 
-@pytest.mark.usefixtures("short_ban")
 def test_keys_on_reattached_disk_are_set_aside_after_slots_were_reassigned(
     simulate: SimulatedClusterFactory, tmp_path: Path
 ) -> None:
