@@ -30,7 +30,6 @@ def test_same_seed_gives_identical_planner_simulation() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.nightly
 def test_large_cluster_recovers_from_zone_loss_with_little_planner_traffic() -> None:
     """Heartbeats grow with the number of nodes, so the planner's probes are a smaller share of the
     traffic in a large cluster.

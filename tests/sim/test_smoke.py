@@ -16,9 +16,7 @@ SHORT_RUN_OPTIONS = {"safety_ms": 4_000}
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "first", [0, 4, *(pytest.param(first, marks=pytest.mark.nightly) for first in range(8, 24, 4))]
-)
+@pytest.mark.parametrize("first", range(0, 24, 4))
 def test_random_gossip_simulations_violate_no_invariants(first: int) -> None:
     for seed in range(first, first + 4):
         outcome = Run(draw(seed, SHORT_RUN_OPTIONS)).go()
@@ -35,7 +33,6 @@ def test_gossip_simulations_with_crashes_and_firewalls_keep_invariants() -> None
 
 
 @pytest.mark.slow
-@pytest.mark.nightly
 def test_simulated_60_node_cluster_starts_with_quorum_and_fails_over() -> None:
     run = Run(large_cluster_options(1, 60, {"node_timeout_ms": 2_000}))
     assert all(process.core.state.has_quorum for process in run.world.processes)
@@ -77,16 +74,7 @@ def test_cluster_with_high_latency_settles_without_false_failures(latency_ms: in
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    ("shards", "nodes"),
-    [
-        (1, 3),
-        pytest.param(1, 4, marks=pytest.mark.nightly),
-        pytest.param(1, 5, marks=pytest.mark.nightly),
-        (2, 4),
-        pytest.param(2, 6, marks=pytest.mark.nightly),
-    ],
-)
+@pytest.mark.parametrize(("shards", "nodes"), [(1, 3), (1, 4), (1, 5), (2, 4), (2, 6)])
 def test_replica_votes_let_cluster_with_one_or_two_shards_fail_over(
     shards: int, nodes: int
 ) -> None:
