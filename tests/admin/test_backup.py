@@ -15,15 +15,15 @@ import pytest
 from clustrio.node.formats.rdb import opcodes
 from clustrio.node.formats.rdb.lengths import encode_length, encode_string
 from clustrio.tools.admin import backup_storage, cli, consistent_snapshot
-from clustrio.tools.dev.bench import backup as bench
+from clustrio.tools.dev.workloads.backup import backup_and_restore, fill_cluster
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY
 from clustrio.tools.local.node import Node
 
-from ..node.formats.rdb.harness import build_snapshot, metadata_field
+from ..support.admin_commands import flush_cluster, new_cluster, run_admin, slot_of
+from ..support.rdb.harness import build_snapshot, metadata_field
 from ..support.seaweedfs import start_seaweedfs
 from ..support.waiting import wait_for
-from .shell import flush_cluster, new_cluster, run_admin, slot_of
 
 pytestmark = pytest.mark.slow
 
@@ -393,8 +393,8 @@ def test_backup_is_point_in_time_consistent_under_load_and_slot_migration(
     with new_cluster(kind, 3, node_timeout_ms=30_000) as source:
         for node in source.nodes:
             node.call("CONFIG", "SET", "repl-diskless-sync-delay", 600)
-        bench.fill_cluster(source, 2000)
-        outcome = bench.backup_and_restore(source, cluster, 2000, run, str(tmp_path), "keys")
+        fill_cluster(source, 2000)
+        outcome = backup_and_restore(source, cluster, 2000, run, str(tmp_path), "keys")
     assert outcome.missing_keys == 0
     assert outcome.first - outcome.second in (0, 1), outcome
 

@@ -9,7 +9,7 @@ from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY
 from clustrio.tools.local.node import Node
 
-from .shell import CLUSTER_KINDS, run_admin, unconfigured_nodes
+from ..support.admin_commands import CLUSTER_KINDS, run_admin, unconfigured_nodes
 
 pytestmark = [pytest.mark.slow, pytest.mark.redis_server]
 

@@ -9,7 +9,7 @@ import pytest
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY
 
-from .shell import run_admin
+from ..support.admin_commands import run_admin
 
 pytestmark = pytest.mark.slow
 

@@ -11,7 +11,7 @@ from clustrio.tools.admin.settings import Difference, find_differences, read_sha
 from clustrio.tools.common.wire import Reply
 from clustrio.tools.local.cluster import LocalCluster
 
-from .shell import CLUSTER_KINDS, new_cluster, run_admin
+from ..support.admin_commands import CLUSTER_KINDS, new_cluster, run_admin
 
 _LIBRARY = "#!lua name=stock\nredis.register_function('count', function() return 7 end)"
 

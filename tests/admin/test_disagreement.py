@@ -15,7 +15,7 @@ from clustrio.tools.admin.slot_announcements import make_owner_reannouncer
 from clustrio.tools.admin.topology import Cluster, TopologySignature
 from clustrio.tools.admin.waiting import wait_for_agreement
 
-from .shell import new_cluster
+from ..support.admin_commands import new_cluster
 
 PRIMARY_ID, REPLICA_ID = "a" * 40, "b" * 40
 MAJORITY_VIEW: TopologySignature = ((PRIMARY_ID, None, "0-99"), (REPLICA_ID, PRIMARY_ID, ""))

@@ -15,8 +15,8 @@ from clustrio.tools.local.internal_options import NO_RELAY
 from clustrio.tools.local.state_files import RunningCluster
 from clustrio.tools.up.status import query_cluster_status
 
+from ..support.admin_commands import call_once, run_admin
 from ..support.waiting import wait_for
-from .shell import call_once, run_admin
 from .test_dashboard import row
 
 

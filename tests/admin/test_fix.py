@@ -9,7 +9,7 @@ import pytest
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.node import Node
 
-from .shell import (
+from ..support.admin_commands import (
     CLUSTRIO_AND_MIXED_KINDS,
     assert_keys_intact,
     flush_cluster,

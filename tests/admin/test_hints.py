@@ -26,8 +26,8 @@ from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY
 from clustrio.tools.local.node import Node
 
+from ..support.admin_commands import Result, assert_keys_intact, new_cluster, slot_of, write_keys
 from ..support.waiting import wait_for
-from .shell import Result, assert_keys_intact, new_cluster, slot_of, write_keys
 
 _HINT_COMMAND_PATTERN = re.compile(r": clustrio ((?:cluster|cli) .*)")
 #: Long enough that no node is suspected, and short enough that `check` gives no advice on it.

@@ -14,8 +14,8 @@ from clustrio.tools.local.internal_options import NO_RELAY
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.local.server_process import REDIS, ServerProcess
 
+from ..support.admin_commands import CLUSTER_KINDS, call_once, new_cluster, run_admin, write_keys
 from ..support.waiting import LONG_NODE_TIMEOUT_MS
-from .shell import CLUSTER_KINDS, call_once, new_cluster, run_admin, write_keys
 
 pytestmark = [pytest.mark.slow, pytest.mark.redis_server]
 

@@ -7,7 +7,7 @@ from typing import Final
 
 import pytest
 
-from .shell import new_cluster, run_admin, write_keys
+from ..support.admin_commands import new_cluster, run_admin, write_keys
 
 pytestmark = pytest.mark.slow
 

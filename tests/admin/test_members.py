@@ -9,7 +9,7 @@ from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.server_process import REDIS, ServerProcess
 
-from .shell import (
+from ..support.admin_commands import (
     CLUSTER_KINDS,
     assert_keys_intact,
     call_once,

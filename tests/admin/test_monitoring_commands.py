@@ -9,7 +9,7 @@ import pytest
 
 from clustrio.tools.local.cluster import LocalCluster
 
-from .shell import (
+from ..support.admin_commands import (
     CLUSTER_KINDS,
     assert_keys_intact,
     new_cluster,

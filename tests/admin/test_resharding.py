@@ -11,7 +11,7 @@ import pytest
 
 from clustrio.tools.local.cluster import LocalCluster
 
-from .shell import (
+from ..support.admin_commands import (
     CLUSTRIO_AND_MIXED_KINDS,
     assert_keys_intact,
     new_cluster,

@@ -12,8 +12,15 @@ import pytest
 
 from clustrio.tools.local.cluster import LocalCluster
 
+from ..support.admin_commands import (
+    assert_keys_intact,
+    call_once,
+    new_cluster,
+    run_admin,
+    slot_of,
+    write_keys,
+)
 from ..support.servers import ServerProcess
-from .shell import assert_keys_intact, call_once, new_cluster, run_admin, slot_of, write_keys
 
 _VALKEY_COMMAND = ("valkey-server",)
 

@@ -5,8 +5,8 @@ import pytest
 
 from clustrio.tools.dev.bench.cache import measure_stampede, takeover
 from clustrio.tools.dev.bench.cache_faults import measure_fencing, measure_lost_writes
-from clustrio.tools.dev.bench.cache_libraries import LIBRARIES
 from clustrio.tools.dev.bench.cache_locks import measure_lock_handover
+from clustrio.tools.dev.workloads.cache_libraries import LIBRARIES
 
 pytestmark = pytest.mark.slow
 

@@ -25,7 +25,7 @@ from clustrio.tools.cache.errors import (
 from clustrio.tools.cache.locks import ACQUIRE_SCRIPT, lock_keys
 from clustrio.tools.local.cluster import LocalCluster
 
-from ..node.harness import MemoryNode
+from ..support.memory_node import MemoryNode
 from .fake_wire import FakeWire
 from .polling import wait_until
 

@@ -18,7 +18,7 @@ from clustrio.tools.cache.rate_limits import (
 )
 from clustrio.tools.cache.store import StoreOptions
 
-from ..node.harness import Failure, MemoryNode
+from ..support.memory_node import Failure, MemoryNode
 
 for_each_algorithm = pytest.mark.parametrize("kind", ["smooth", "fixed", "sliding"])
 

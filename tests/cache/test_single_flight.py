@@ -7,9 +7,9 @@ import pytest
 from clustrio import Cache
 from clustrio.node.client.channel import Command
 from clustrio.tools.cache.leases import Lease, ScriptLeases
-from clustrio.tools.dev.bench.cache import ClientProcess, running_client_processes
-from clustrio.tools.dev.bench.cache_faults import count_stale_reads
-from clustrio.tools.dev.bench.cache_libraries import LIBRARIES
+from clustrio.tools.dev.workloads.cache_clients import ClientProcess, running_client_processes
+from clustrio.tools.dev.workloads.cache_libraries import LIBRARIES
+from clustrio.tools.dev.workloads.cache_races import count_stale_reads
 
 pytestmark = pytest.mark.slow
 

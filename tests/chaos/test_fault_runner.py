@@ -14,7 +14,7 @@ from clustrio.tools.local.faults import Fault
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.relay import CLIENTS_INDEX, LinkFaults
 
-from ..local.test_shape import make_node_plans
+from ..support.node_plans import make_node_plans
 from ..support.waiting import wait_for
 
 

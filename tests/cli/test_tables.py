@@ -7,7 +7,7 @@ import pytest
 from clustrio.node.client.replies import ReplyReader
 from clustrio.tools.cli.tables import Table, maybe_table
 
-from ..node.harness import MemoryNode
+from ..support.memory_node import MemoryNode
 
 _SETUP_COMMANDS = """
     FT.CREATE i SCHEMA text TEXT year NUMERIC

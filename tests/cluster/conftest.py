@@ -9,9 +9,9 @@ import pytest
 
 from clustrio.tools.local.cluster import LocalCluster
 
+from ..support.proxies import SERVER_KINDS, running_proxy, start_cluster
 from ..support.raw import RawClient
 from ..support.servers import client_of, start_clustrio, start_redis
-from .proxies import SERVER_KINDS, running_proxy, start_cluster
 
 
 @pytest.fixture(scope="module", params=SERVER_KINDS)

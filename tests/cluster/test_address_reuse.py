@@ -9,8 +9,8 @@ from clustrio.tools.local.bootstrap import form_cluster, running
 from clustrio.tools.local.node import Node
 
 from ..support.servers import client_of, start_clustrio
+from ..support.slot_moves import start_slot_migration, wait_for_migration_end
 from ..support.waiting import wait_for
-from .slot_moves import start_slot_migration, wait_for_migration_end
 
 pytestmark = pytest.mark.slow
 

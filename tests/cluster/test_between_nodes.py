@@ -15,8 +15,8 @@ from clustrio.tools.local.node import Node
 
 from ..support.raw import simple
 from ..support.servers import client_of
+from ..support.slot_moves import migrate_slot_range, start_slot_migration, wait_for_migration_end
 from ..support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
-from .slot_moves import migrate_slot_range, start_slot_migration, wait_for_migration_end
 
 #: A key of the first node.
 KEY = "{06S}key"

@@ -1,42 +1,20 @@
 """`redis-cli --cluster` can create, check and reshard a cluster of Clustrio nodes."""
 
-import subprocess
-
 import pytest
 
 from clustrio.node.client.nodes import parse_nodes
 from clustrio.tools.local.bootstrap import running, wait_for_agreement, wait_until_ready
 from clustrio.tools.local.node import Node
 
+from ..support.redis_cli import redis_cli, reshard
+
 pytestmark = [pytest.mark.slow, pytest.mark.redis_server]
-
-
-def redis_cli(*arguments: str) -> str:
-    """Run redis-cli, assert that it exits with status 0, and return its output."""
-    done = subprocess.run(
-        ["redis-cli", *arguments],
-        stdin=subprocess.DEVNULL,
-        capture_output=True,
-        text=True,
-        timeout=400,
-        check=False,
-    )
-    assert done.returncode == 0, done.stdout[-2000:] + done.stderr
-    return done.stdout
 
 
 def create_with_redis_cli(nodes: list[Node], replicas: int) -> str:
     addresses = [node.address for node in nodes]
     options = ("--cluster-replicas", str(replicas), "--cluster-yes")
     return redis_cli("--cluster", "create", *addresses, *options)
-
-
-def reshard(entry_node: Node, source: Node, target: Node, count: int) -> None:
-    source_and_target = ("--cluster-from", source.node_id, "--cluster-to", target.node_id)
-    amount = ("--cluster-slots", str(count))
-    redis_cli(
-        "--cluster", "reshard", entry_node.address, *source_and_target, *amount, "--cluster-yes"
-    )
 
 
 def assert_cluster_check_passes(nodes: list[Node]) -> None:

@@ -9,7 +9,7 @@ from clustrio.slots.hashing import key_slot
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.node import Node
 
-from ..admin.shell import run_admin
+from ..support.admin_commands import run_admin
 from ..support.waiting import wait_for
 
 pytestmark = pytest.mark.slow

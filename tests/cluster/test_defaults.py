@@ -17,7 +17,7 @@ from redis.retry import Retry
 
 from clustrio.tools.local.ports import reserve_port
 
-from ..admin.shell import Result, run_admin
+from ..support.admin_commands import Result, run_admin
 from ..support.forked import fork_server
 from ..support.waiting import wait_for
 

@@ -6,7 +6,7 @@ from clustrio import LocalCluster
 from clustrio.tools.common.wire import CallError
 from clustrio.tools.local.node import Node
 
-from ..admin.shell import run_admin
+from ..support.admin_commands import run_admin
 from ..support.waiting import wait_for
 from .test_durable import DURABLE_OPTIONS
 

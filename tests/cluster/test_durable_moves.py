@@ -7,10 +7,10 @@ import pytest
 from clustrio import LocalCluster
 from clustrio.tools.common.wire import CallError
 
-from ..admin.shell import run_admin
+from ..support.admin_commands import run_admin
+from ..support.slot_moves import import_like_redis_cli
 from ..support.waiting import wait_for
 from .appenders import ListAppendClients
-from .slot_moves import import_like_redis_cli
 from .test_durable import DURABLE_OPTIONS, durable_info, wait_for_members_in_sync
 
 pytestmark = pytest.mark.slow

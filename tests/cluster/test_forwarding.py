@@ -18,7 +18,7 @@ from clustrio.slots.hashing import key_slot
 from clustrio.tools.local.cluster import THREADS, LocalCluster
 from clustrio.tools.local.node import Node
 
-from ..node.harness import MemoryNode
+from ..support.memory_node import MemoryNode
 from ..support.platforms import is_readable
 from ..support.raw import RawClient, Reply, array, bulk, error, integer, simple
 from ..support.servers import client_of

@@ -17,8 +17,8 @@ from clustrio.tools.local.internal_options import NO_RELAY
 from clustrio.tools.local.ports import reserve_port
 
 from ..support.servers import client_of
+from ..support.slot_moves import migrate_slot_range, start_slot_migration, wait_for_migration_end
 from ..support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
-from .slot_moves import migrate_slot_range, start_slot_migration, wait_for_migration_end
 
 pytestmark = pytest.mark.slow
 

@@ -14,9 +14,9 @@ import pytest
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY
 
+from ..support.proxies import proxy_environment, running_proxy
 from ..support.raw import RawClient
 from .job_queues import LIBRARIES
-from .proxies import proxy_environment, running_proxy
 
 pytestmark = pytest.mark.slow
 

@@ -16,10 +16,10 @@ from clustrio.tools.local.bootstrap import (
 )
 from clustrio.tools.local.node import Node
 
+from ..support.redis_cli import redis_cli, reshard
 from ..support.servers import client_of, start_clustrio, start_redis
+from ..support.slot_moves import key_counts_by_slot
 from .load import CheckedLoad, connect
-from .slot_moves import key_counts_by_slot
-from .test_create import redis_cli, reshard
 
 #: Hundreds of slots, key by key, take minutes on a busy machine.
 pytestmark = [pytest.mark.slow, pytest.mark.redis_server, pytest.mark.timeout(500)]

@@ -9,9 +9,9 @@ import pytest
 
 from clustrio.tools.local.cluster import LocalCluster
 
+from ..support.proxies import running_proxy, start_cluster
 from ..support.raw import RawClient, Reply, array, bulk, simple
 from ..support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
-from .proxies import running_proxy, start_cluster
 from .test_forwarding import KEYS, REQUESTS, has_blocked_clients, parse_requests
 
 pytestmark = pytest.mark.slow

@@ -16,9 +16,9 @@ from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.proxy.server import is_local_command
 
+from ..support.proxies import PROXY_COMMAND, proxy_environment, running_proxy, start_cluster
 from ..support.raw import RawClient, array, bulk, integer, simple
 from ..support.servers import client_of, start_clustrio
-from .proxies import PROXY_COMMAND, proxy_environment, running_proxy, start_cluster
 from .test_forwarding import KEYS, REQUESTS, check_script_errors_are_passed_through, parse_requests
 
 OK = simple("OK")

@@ -6,7 +6,7 @@ from clustrio.node.cluster.options import gossip_config
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import InternalOptions
 
-from ..node.harness import MemoryNode
+from ..support.memory_node import MemoryNode
 
 #: Far longer than any wait below, so the node timeout can't be the cause of a failover.
 TIMEOUT_MS = 600_000

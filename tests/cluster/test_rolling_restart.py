@@ -4,7 +4,11 @@ from collections.abc import Mapping
 
 import pytest
 
-from clustrio.tools.dev.bench.restarts import DURABLE_OPTIONS, NON_DURABLE_OPTIONS, rolling_restart
+from clustrio.tools.dev.workloads.rolling_restart import (
+    DURABLE_OPTIONS,
+    NON_DURABLE_OPTIONS,
+    rolling_restart,
+)
 
 pytestmark = pytest.mark.slow
 

@@ -18,7 +18,7 @@ from clustrio.tools.local.cluster import THREADS, LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY
 from clustrio.tools.local.node import Node
 
-from ..node.harness import MemoryNode
+from ..support.memory_node import MemoryNode
 from ..support.waiting import LONG_NODE_TIMEOUT_MS, wait_for
 
 OLD, NEW = "the-secret-of-yesterday", "the-secret-of-today"

@@ -13,9 +13,7 @@ from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_until
 
 from ..support.servers import client_of
-from ..support.waiting import wait_for
-from .load import CheckedLoad
-from .slot_moves import (
+from ..support.slot_moves import (
     check_filled_keys,
     describe_duplicated_slots,
     describe_unfinished_jobs,
@@ -26,6 +24,8 @@ from .slot_moves import (
     start_slot_migration,
     wait_for_migration_end,
 )
+from ..support.waiting import wait_for
+from .load import CheckedLoad
 
 pytestmark = pytest.mark.slow
 

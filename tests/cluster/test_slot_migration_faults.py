@@ -21,9 +21,7 @@ from clustrio.tools.local.bootstrap import (
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_until
 
-from ..support.waiting import wait_for
-from .load import connect
-from .slot_moves import (
+from ..support.slot_moves import (
     FINAL_JOB_STATES,
     check_filled_keys,
     describe_duplicated_slots,
@@ -35,6 +33,8 @@ from .slot_moves import (
     start_slot_migration,
     wait_for_migration_end,
 )
+from ..support.waiting import wait_for
+from .load import connect
 from .threads import WorkerThreads
 
 pytestmark = pytest.mark.slow

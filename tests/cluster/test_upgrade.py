@@ -11,7 +11,11 @@ from pathlib import Path
 import pytest
 
 from clustrio import LocalCluster
-from clustrio.tools.dev.bench.restarts import DURABLE_OPTIONS, NON_DURABLE_OPTIONS, rolling_restart
+from clustrio.tools.dev.workloads.rolling_restart import (
+    DURABLE_OPTIONS,
+    NON_DURABLE_OPTIONS,
+    rolling_restart,
+)
 
 from .load import connect
 

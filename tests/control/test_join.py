@@ -16,7 +16,7 @@ from clustrio.tools.local.internal_options import InternalOptions
 from clustrio.tools.local.remote import RemoteCluster
 from clustrio.tools.observe.sentences import describe_event
 
-from ..admin.shell import run_admin
+from ..support.admin_commands import run_admin
 from ..support.waiting import wait_for
 
 pytestmark = pytest.mark.slow

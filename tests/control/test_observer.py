@@ -10,7 +10,7 @@ import trio.testing
 from clustrio.tools.laboratory.control.observer import ClusterObserver
 from clustrio.tools.local.cluster import LocalCluster
 
-from ..observe.test_event_log import make_event_log
+from ..support.event_logs import make_event_log
 
 NODES = """id1 127.0.0.1:7001@17001 myself,slave id4 0 0 7 connected
 id4 127.0.0.1:7004@17004 master - 0 0 7 connected 0-5460

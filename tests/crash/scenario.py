@@ -26,7 +26,7 @@ from clustrio.node.runtime.system.clock import SystemClock
 from clustrio.node.runtime.system.disk import Disk
 from clustrio.node.runtime.system.log import RedisLog
 
-from ..node.harness import DecodedReply, MemoryNode, decode_replies
+from ..support.memory_node import DecodedReply, MemoryNode, decode_replies
 from ..support.raw import encode_command
 
 #: The child's exit codes: it finished, it couldn't load its data, or it raised an exception.

@@ -12,8 +12,8 @@ from clustrio.node.resp.encoder import LARGE_STRING_BYTES
 from clustrio.node.runtime.persistence.snapshots import write_file
 from clustrio.node.runtime.system.disk import Disk
 
-from ..node.harness import MemoryNode
 from ..support.faulty_disk import KILL, SHORT_WRITE, FaultyDisk
+from ..support.memory_node import MemoryNode
 from .scenario import BROKEN, DONE, Node, child_traceback, run_crash_scenario
 
 pytestmark = [pytest.mark.slow, pytest.mark.posix, pytest.mark.timeout(300)]

@@ -19,8 +19,8 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from clustrio.tools.admin.failures import AdminError
+from clustrio.tools.admin.screen import Screen
 from clustrio.tools.dev import REPOSITORY_ROOT
-from clustrio.tools.dev.bench.report import render_table
 
 from ..support.engines import HELM, Engine
 from ..support.seaweedfs import start_seaweedfs
@@ -128,10 +128,9 @@ class _ScenarioRunner:
                     *_format_measurement(measurement),
                 )
             )
-        print(
-            f"\n{render_table(rows, is_markdown=False)}\n\nThe logs of the pods are in "
-            f"{_LOG_DIRECTORY}."
-        )
+        print()
+        Screen().print_table(rows[0], rows[1:])
+        print(f"\nThe logs of the pods are in {_LOG_DIRECTORY}.")
         return int(any(f.exceeds_limit and not f.is_time for f, _ in self._worst.values()))
 
 

@@ -11,7 +11,7 @@ from attrs import field, frozen
 from clustrio.slots.address import Address
 from clustrio.tools.admin.connection import ConnectionOptions
 
-from ..admin.shell import Result
+from ..support.admin_commands import Result
 
 
 @frozen

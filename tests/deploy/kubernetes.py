@@ -20,7 +20,7 @@ from clustrio.tools.admin.connection import ConnectionOptions
 from clustrio.tools.common.tls import TlsSettings
 from clustrio.tools.dev import REPOSITORY_ROOT
 
-from ..admin.shell import Result
+from ..support.admin_commands import Result
 from ..support.waiting import wait_for
 from .deployment import Pod, Setup
 

@@ -18,11 +18,11 @@ from attrs import evolve
 
 from clustrio.slots.address import Address
 from clustrio.tools.admin.connection import ConnectionOptions
-from clustrio.tools.dev.bench.restarts import not_ready_reason
+from clustrio.tools.dev.workloads.rolling_restart import not_ready_reason
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.local.server_process import RunningProcess
 
-from ..admin.shell import Result, run_admin
+from ..support.admin_commands import Result, run_admin
 from ..support.forked import fork_server
 from ..support.waiting import GENEROUS_TIMEOUT_S, wait_for
 from .deployment import Pod, Setup

@@ -11,7 +11,7 @@ from typing import Final, TypeAlias
 
 from clustrio.slots.hashing import key_slot
 from clustrio.tools.admin.failures import AdminError
-from clustrio.tools.dev.bench.backup import FIRST_COUNTER_KEY, SECOND_COUNTER_KEY
+from clustrio.tools.dev.workloads.backup import FIRST_COUNTER_KEY, SECOND_COUNTER_KEY
 
 from ..support.waiting import wait_for
 from .chart_scenarios import (

@@ -10,7 +10,7 @@ import yaml
 
 from clustrio.node.version import __version__
 
-from ..admin.shell import Result
+from ..support.admin_commands import Result
 from ..support.engines import HELM, INSTALL_COMMAND
 from .kubernetes import CHART
 

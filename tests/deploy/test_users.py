@@ -11,7 +11,7 @@ from clustrio.slots.address import Address
 from clustrio.tools.admin.connection import Connection, ConnectionOptions
 from clustrio.tools.local.ports import reserve_port
 
-from ..admin.shell import run_admin
+from ..support.admin_commands import run_admin
 from ..support.forked import fork_server
 from .test_files import needs_helm, render_chart
 

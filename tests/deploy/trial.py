@@ -19,7 +19,7 @@ from clustrio.tools.admin.connection import Connection
 from clustrio.tools.admin.diagnosis import maybe_plan
 from clustrio.tools.admin.failures import AdminError
 from clustrio.tools.common.wire import Argument, Reply
-from clustrio.tools.dev.bench.restarts import Client
+from clustrio.tools.dev.workloads.rolling_restart import Client
 from clustrio.tools.observe.plans import ClusterPlanReply
 
 from ..support.waiting import wait_for

@@ -8,8 +8,8 @@ the two servers get each command at slightly different times.
 from collections.abc import Sequence
 from typing import Final
 
+from ..support.generation.agreement import CLOCK_TOLERANCE_MS, STRING_ENCODINGS
 from ..support.raw import RawClient, Reply
-from .agreement import CLOCK_TOLERANCE_MS, STRING_ENCODINGS
 
 DATABASE_COUNT: Final = 16
 KeyAspect = tuple[int, bytes, str]

@@ -13,10 +13,10 @@ from typing import Final
 
 from clustrio.tools.local.node import Node
 
+from ..support.generation.requests import Step
 from ..support.raw import CLOSED, TIMED_OUT, RawClient, Reply
 from ..support.servers import ServerProcess, client_of
 from .dataset import dump_dataset
-from .requests import Step
 from .shrink import shrink
 
 BATCH_STEPS: Final = 100

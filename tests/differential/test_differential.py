@@ -14,13 +14,13 @@ from clustrio import LocalCluster
 from clustrio.node.version import REDIS_VERSION
 
 from ..support.engines import REDIS_8_8, VALKEY_9_1, Engine
+from ..support.generation.grammars import COMMON_RULES, GRAMMARS
+from ..support.generation.requests import Step, documented_tokens, draw_steps, iter_command_docs
+from ..support.generation.vocabulary import STRING_VALUES
 from ..support.servers import client_of, start_clustrio
 from ..support.waiting import wait_for
-from .grammars import COMMON_RULES, GRAMMARS
 from .known import is_known_difference
-from .requests import Step, documented_tokens, draw_steps, iter_command_docs
 from .runner import ServerPair, find_differences
-from .vocabulary import STRING_VALUES
 
 pytestmark = [pytest.mark.redis_model, pytest.mark.slow]
 

@@ -5,9 +5,7 @@ from random import Random
 
 import pytest
 
-from ..support.raw import CLOSED, TIMED_OUT, RawClient, Reply, array, bulk, error, integer
-from . import runner
-from .agreement import (
+from ..support.generation.agreement import (
     match_approximate_ms,
     match_exactly,
     match_scan_page,
@@ -15,9 +13,11 @@ from .agreement import (
     match_unordered,
     match_unordered_pairs,
 )
+from ..support.generation.grammars import GRAMMARS
+from ..support.generation.requests import JUNK_ARGS, Step, draw_steps, mutate_command
+from ..support.raw import CLOSED, TIMED_OUT, RawClient, Reply, array, bulk, error, integer
+from . import runner
 from .dataset import ApproximateTtl
-from .grammars import GRAMMARS
-from .requests import JUNK_ARGS, Step, draw_steps, mutate_command
 from .runner import ServerPair, find_differences, format_command, replies_match
 from .shrink import shrink
 

@@ -5,8 +5,8 @@ from itertools import product
 
 import pytest
 
-from ..node.harness import MemoryNode, reply_to_python
 from ..support.engines import REDIS_8_8
+from ..support.memory_node import MemoryNode, reply_to_python
 from ..support.raw import RawClient
 from ..support.servers import client_of
 

@@ -25,7 +25,7 @@ from clustrio.tools.local.node import Node
 from clustrio.tools.local.shape import slot_ranges
 from clustrio.tools.local.views import wait_until
 
-from ..gossip.test_wire_fuzz import mutate_frame
+from ..support.bus_frames import mutate_frame
 
 pytestmark = pytest.mark.slow
 

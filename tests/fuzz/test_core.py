@@ -14,16 +14,16 @@ import pytest
 from clustrio.node.core import checksum
 from clustrio.node.dispatch.registry import Command
 
-from ..node.core.test_twin_loop import (
+from ..support.memory_node import MemoryClient, MemoryNode
+from ..support.raw import encode_command
+from ..support.rdb.harness import mutate_payload
+from ..support.rdb.samples import NEWER_SERVER_DUMPS, REDIS_7_0_DUMPS
+from ..support.request_templates import (
     COLLECTION_TEMPLATES,
     REQUEST_TEMPLATES,
     parse_templates,
     random_request,
 )
-from ..node.formats.rdb.samples import NEWER_SERVER_DUMPS, REDIS_7_0_DUMPS
-from ..node.formats.rdb.test_corruption import mutate_payload
-from ..node.harness import MemoryClient, MemoryNode
-from ..support.raw import encode_command
 
 pytestmark = pytest.mark.slow
 

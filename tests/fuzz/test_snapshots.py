@@ -31,11 +31,11 @@ from clustrio.node.modules.time_series.series import Series
 from clustrio.node.persistence.replay import CommandReplayer
 from clustrio.slots.hashing import key_slot
 
-from ..differential.requests import Command
-from ..node.harness import MemoryNode, node_without_effect_recording
 from ..support.engines import REDIS_8_8
+from ..support.generation.extremes import FAMILIES_WITH_TYPES, KEYS, RULES, draw_batches
+from ..support.generation.requests import Command
+from ..support.memory_node import MemoryNode, node_without_effect_recording
 from ..support.servers import client_of
-from .extremes import FAMILIES_WITH_TYPES, KEYS, RULES, draw_batches
 
 pytestmark = pytest.mark.slow
 

@@ -22,9 +22,9 @@ from clustrio.node.formats.rdb import (
 from clustrio.node.formats.rewriting import encode_dataset_as_commands
 from clustrio.node.persistence.replay import CommandReplayer
 
-from ..differential.requests import Command
-from ..node.harness import START_MS, MemoryNode
-from .extremes import FAMILIES_WITH_TYPES, KEYS, RULES, draw_batches, draw_reads
+from ..support.generation.extremes import FAMILIES_WITH_TYPES, KEYS, RULES, draw_batches, draw_reads
+from ..support.generation.requests import Command
+from ..support.memory_node import START_MS, MemoryNode
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,7 @@ from clustrio.gossip.frame import NEED_DATA, FrameLimits, FrameReader
 from clustrio.gossip.messages import Publish
 from clustrio.gossip.wire import BadPacket, BadPacketReason, encode
 
-from .test_wire import ALL_FRAMES, GOLDEN_FRAMES, HEADER
+from ..support.bus_frames import ALL_FRAMES, GOLDEN_FRAMES, HEADER
 
 DEFAULT_LIMITS = FrameLimits()
 UNKNOWN_NODE_LIMITS = FrameLimits(is_unknown_node=True)

@@ -11,15 +11,15 @@ from clustrio.tools.local.bootstrap import running, wait_for_agreement
 from clustrio.tools.local.node import Node
 
 from ..cluster.load import CheckedLoad
-from ..cluster.slot_moves import (
+from ..support.engines import REDIS_8_8
+from ..support.servers import client_of
+from ..support.slot_moves import (
     check_filled_keys,
     fill_with_keys,
     import_like_redis_cli,
     migration_tasks,
     wait_for_task,
 )
-from ..support.engines import REDIS_8_8
-from ..support.servers import client_of
 from ..support.waiting import wait_for
 
 pytestmark = pytest.mark.slow

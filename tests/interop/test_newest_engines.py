@@ -20,11 +20,11 @@ from clustrio.tools.local.node import Node
 from clustrio.tools.local.server_process import REDIS
 from clustrio.tools.local.views import DEFAULT_WAIT_TIMEOUT_S, wait_until
 
-from ..cluster import slot_moves
 from ..cluster.load import CheckedLoad
-from ..cluster.test_create import reshard
+from ..support import slot_moves
 from ..support.engines import NEWEST_ENGINES, REDIS_8_8, VALKEY_9_1, Engine
 from ..support.raw import RawClient
+from ..support.redis_cli import reshard
 from ..support.servers import ServerProcess, client_of, start_clustrio, start_redis
 from ..support.waiting import wait_for
 from .test_mixed import nodes_disagreeing_on_owner

@@ -19,12 +19,12 @@ import redis
 
 from clustrio import LocalCluster
 from clustrio.slots.hashing import key_slot
+from clustrio.tools.dev import REPOSITORY_ROOT
 from clustrio.tools.local.bootstrap import finish_slot_migration, start_slot_migration
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_until
 
 from ..support.servers import start_clustrio
-from ..test_lock_files import LOCKS
 
 pytestmark = pytest.mark.slow
 
@@ -224,7 +224,8 @@ def node_modules(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def glide_directory(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("glide")
     pip = (sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check")
-    locked = ("--require-hashes", "--no-deps", "--requirement", str(LOCKS / "glide.txt"))
+    lock_file = REPOSITORY_ROOT / "tools/dev/locks/glide.txt"
+    locked = ("--require-hashes", "--no-deps", "--requirement", str(lock_file))
     install((*pip, "--target", str(directory), *locked), directory)
     return directory
 

@@ -21,14 +21,14 @@ from clustrio.node.formats.rdb import (
 )
 from clustrio.node.values.numbers import format_double_shortest
 
-from ..node.formats.rdb.harness import (
+from ..support.raw import RawClient
+from ..support.rdb.encodings import OTHER_VERSION_ENCODINGS
+from ..support.rdb.harness import (
     build_dump_payload,
     random_byte_string,
     random_value,
     to_builtin_with_metadata,
 )
-from ..node.formats.rdb.test_payload import OTHER_VERSION_ENCODINGS
-from ..support.raw import RawClient
 from ..support.servers import ServerProcess, client_of, start_clustrio, start_redis
 
 pytestmark = [pytest.mark.slow, pytest.mark.redis_server]

@@ -11,7 +11,7 @@ from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.errors import NodeDownError, NodeStartError, NotSupportedError
 from clustrio.tools.local.node import Node
 
-from ..admin.shell import run_admin
+from ..support.admin_commands import run_admin
 
 pytestmark = pytest.mark.slow
 

@@ -2,7 +2,7 @@
 
 from clustrio.tools.local.scripted import ScriptedReplies, ScriptedReply
 
-from ..node.harness import MemoryNode
+from ..support.memory_node import MemoryNode
 
 
 def test_requests_use_fast_path_unless_scripted_replies_are_configured() -> None:

@@ -1,27 +1,13 @@
 """Tests for planning a local cluster: slot ranges, seeded node IDs, nodes.conf and node options."""
 
-from pathlib import Path
-
 import pytest
 
 from clustrio.gossip.messages import NodeFlag
 from clustrio.gossip.nodes_conf import decode_nodes_conf
 from clustrio.tools.local.errors import LocalServerError
-from clustrio.tools.local.shape import (
-    NodePlan,
-    Ports,
-    check_shape,
-    node_options,
-    nodes_conf,
-    plan_nodes,
-    slot_ranges,
-)
+from clustrio.tools.local.shape import check_shape, node_options, nodes_conf, slot_ranges
 
-
-def make_node_plans(primaries: int = 3, replicas: int = 1, seed: int = 1) -> list[NodePlan]:
-    count = primaries * (1 + replicas)
-    ports = [Ports(1000 + i, 11000 + i, 2000 + i, 12000 + i) for i in range(count)]
-    return plan_nodes(primaries, replicas, ports, Path("directory"), [None] * count, seed)
+from ..support.node_plans import make_node_plans
 
 
 @pytest.mark.parametrize("count", [1, 2, 3, 7, 1000])

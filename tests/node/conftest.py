@@ -2,7 +2,7 @@
 
 import pytest
 
-from .harness import MemoryNode
+from ..support.memory_node import MemoryNode
 
 
 @pytest.fixture

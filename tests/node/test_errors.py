@@ -2,7 +2,7 @@
 
 from clustrio.node.errors import WRONG_TYPE
 
-from .harness import MemoryNode
+from ..support.memory_node import MemoryNode
 
 
 def test_shared_error_object_keeps_no_traceback_or_context() -> None:

@@ -17,8 +17,8 @@ from clustrio.node.persistence.aof_buffer import AofBuffer
 from clustrio.node.platforms import polling
 from clustrio.node.runtime.clients.dataplane import DataPlane
 
+from ..support.memory_node import MemoryNode
 from ..support.raw import encode_command
-from .harness import MemoryNode
 
 LOOP_README = Path(__file__).parents[2] / "node/core/loop/README.md"
 NODE_DIRECTORY = Path(__file__).parents[2] / "node"

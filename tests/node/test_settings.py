@@ -4,7 +4,7 @@ import pytest
 
 from clustrio.node.config.syntax import ConfigFileError
 
-from .harness import MemoryNode
+from ..support.memory_node import MemoryNode
 
 
 @pytest.mark.parametrize(

@@ -1,28 +1,10 @@
 """Tests of EventLog, which turns the reports of nodes into the events that users see."""
 
-from clustrio.slots.slotset import SlotSet
-from clustrio.tools.observe.event_log import Event, EventLog, Fields, NewNode
+from clustrio.tools.observe.event_log import Event, EventLog, Fields
 from clustrio.tools.observe.plans import ClusterPlanReply
 from clustrio.tools.observe.sentences import describe_event
 
-SHARD_SLOT_RANGES = ("0-5460", "5461-10922", "10923-16383")
-
-
-def make_event_log(replicas: int = 1) -> EventLog:
-    members = [
-        NewNode(
-            f"id{number}",
-            f"127.0.0.1:{7000 + number}",
-            None,
-            SlotSet.of_text(SHARD_SLOT_RANGES[number - 1]),
-        )
-        for number in (1, 2, 3)
-    ]
-    members += [
-        NewNode(f"id{number + 3}", f"127.0.0.1:{7003 + number}", number, SlotSet())
-        for number in (1, 2, 3)[: 3 * replicas]
-    ]
-    return EventLog(members, 1000)
+from ..support.event_logs import SHARD_SLOT_RANGES, make_event_log
 
 
 def summarize_events(events: list[Event], *names: str) -> list[object]:

@@ -7,8 +7,7 @@ import pytest
 
 from clustrio.node.runtime.live_settings import fit_clients_to_descriptor_limit
 
-from ..node.runtime.test_live_settings import config_set
-from ..node.runtime.test_server import connect, running_server
+from ..support.trio_server import config_set, connect, running_server
 
 pytestmark = pytest.mark.posix
 

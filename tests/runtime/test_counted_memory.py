@@ -15,7 +15,7 @@ from clustrio.node.commands import load_families
 from clustrio.node.core import IS_COMPILED
 from clustrio.node.dispatch.argument_syntax import Argument, ArgumentType, parse_arguments
 from clustrio.node.dispatch.registry import Flag, declared_commands, walk_specs
-from clustrio.tools.dev.bench.limit.trial import MB, anonymous_memory_bytes
+from clustrio.tools.dev.workloads.memory.trial import MB, anonymous_memory_bytes
 
 from ..support.platforms import IS_LINUX
 from ..support.raw import RawClient

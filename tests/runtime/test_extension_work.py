@@ -12,7 +12,7 @@ from trio.testing import MockClock, wait_all_tasks_blocked
 from clustrio.node.runtime.extensions.work import ExtensionJobRunner
 from clustrio.slots.address import Address
 
-from ..node.harness import MemoryNode
+from ..support.memory_node import MemoryNode
 
 
 @pytest.mark.parametrize(

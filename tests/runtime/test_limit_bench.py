@@ -8,7 +8,7 @@ import pytest
 
 from clustrio.tools.dev.bench.limit.__main__ import main
 from clustrio.tools.dev.bench.limit.latency import latencies_in_stall
-from clustrio.tools.dev.bench.limit.trial import MetricGoal
+from clustrio.tools.dev.workloads.memory.trial import MetricGoal
 
 from ..support.platforms import IS_LINUX
 

@@ -6,8 +6,8 @@ from collections.abc import Sequence
 import pytest
 
 from clustrio.node.core import IS_COMPILED
-from clustrio.tools.dev.bench.limit import overruns
-from clustrio.tools.dev.bench.limit.trial import (
+from clustrio.tools.dev.workloads.memory import overruns
+from clustrio.tools.dev.workloads.memory.trial import (
     MB,
     BenchmarkRow,
     BenchmarkScale,

@@ -15,7 +15,7 @@ from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY
 from clustrio.tools.local.node import Node
 
-from ..admin.shell import flush_cluster, run_admin, slot_of
+from ..support.admin_commands import flush_cluster, run_admin, slot_of
 from ..support.raw import RawClient
 from ..support.servers import client_of, start_clustrio
 from ..support.slow_link import slow_link

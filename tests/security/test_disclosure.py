@@ -16,7 +16,7 @@ from clustrio.tools.cache.entries import compress_payload, decompress_untrusted
 from clustrio.tools.cache.servers import parse_url
 from clustrio.tools.common import web
 
-from ..node.harness import MemoryNode
+from ..support.memory_node import MemoryNode
 from ..support.platforms import IS_WINDOWS
 from ..support.raw import encode_command
 

@@ -23,16 +23,11 @@ from clustrio.node.runtime.clients import tls_handshakes
 from clustrio.tools.local.ports import reserve_port
 from clustrio.tools.local.server_process import ServerProcess
 
-from ..node.runtime.test_tls import (
-    Certificates,
-    connect,
-    running_tls_server,
-    send_and_receive,
-    wait_until,
-)
 from ..support.platforms import is_readable
 from ..support.raw import RawClient, encode_command, simple
 from ..support.servers import client_of, start_clustrio
+from ..support.tls import Certificates, connect, running_tls_server
+from ..support.trio_server import send_and_receive, wait_until
 from ..support.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.posix]

@@ -14,7 +14,7 @@ import trustme
 
 from clustrio.tools.local.ports import BUS_PORT_OFFSET, reserve_port
 
-from ..gossip.test_wire import INVALID_FRAMES, fix_length_field
+from ..support.bus_frames import INVALID_FRAMES, fix_length_field
 from ..support.platforms import IS_LINUX, limit_open_descriptors
 from ..support.raw import RawClient, encode_command, integer, simple
 from ..support.servers import ServerProcess, client_of, start_clustrio

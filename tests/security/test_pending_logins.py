@@ -14,8 +14,8 @@ from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.http import port as http_port
 from clustrio.tools.local.ports import reserve_port
 
-from ..node.harness import MemoryNode, info
-from ..node.runtime.test_dataplane import SocketPairClient
+from ..support.data_plane import SocketPairClient
+from ..support.memory_node import MemoryNode, info
 from ..support.raw import RawClient, encode_command, simple
 from ..support.waiting import wait_for
 

@@ -13,7 +13,7 @@ from clustrio.node.runtime.clients import tls_handshakes
 from clustrio.tools.common.wire import RespConnection
 from clustrio.tools.local.ports import reserve_port
 
-from ..node.runtime.test_tls import Certificates
+from ..support.tls import Certificates
 
 #: The start of a ClientHello that announces 120,000 bytes, which OpenSSL allocates immediately.
 _STALLED_HELLO = b"\x16\x03\x01\x00\x04\x01" + (120_000).to_bytes(3)

@@ -9,9 +9,9 @@ import trustme
 
 from clustrio.tools.local.ports import reserve_port
 
-from ..admin.shell import Result, environment
-from ..cluster.proxies import running_proxy
+from ..support.admin_commands import Result, environment
 from ..support.forked import run_command
+from ..support.proxies import running_proxy
 from ..support.raw import RawClient, simple
 from ..support.servers import ServerProcess, client_of, start_clustrio
 from ..support.waiting import wait_for

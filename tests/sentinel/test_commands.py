@@ -11,7 +11,7 @@ from clustrio.tools.sentinel.core.state import SentinelState
 from clustrio.tools.sentinel.core.storage import add_primary
 from clustrio.tools.sentinel.sentinel import Sentinel
 
-from ..node.harness import MemoryNode
+from ..support.memory_node import MemoryNode
 
 SENTINEL_ID, CANDIDATE_ID = "1" * 40, "2" * 40
 

@@ -19,9 +19,9 @@ from clustrio.tools.common.wire import RespConnection, connect
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.server_process import ServerProcess
 
+from ...support.admin_commands import Result, environment, run_admin
 from ...support.forked import start_command
 from ...support.waiting import GENEROUS_TIMEOUT_S, wait_for
-from ..shell import Result, environment, run_admin
 
 Deployment = ServerProcess | LocalCluster
 Command = Sequence[Any]

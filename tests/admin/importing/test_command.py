@@ -13,11 +13,11 @@ from clustrio.tools.admin.importing.marker import FINISH_REQUEST_KEY, decode_unt
 from clustrio.tools.common.wire import RespConnection, connect
 from clustrio.tools.local.ports import reserve_port
 
+from ...support.admin_commands import new_cluster, run_admin
 from ...support.engines import REDIS_8_8
 from ...support.servers import ServerProcess, start_clustrio
 from ...support.slow_link import slow_link
 from ...support.waiting import GENEROUS_TIMEOUT_S, wait_for
-from ..shell import new_cluster, run_admin
 from .harness import (
     LONG_TIMEOUT_OPTIONS,
     PASSWORD,

@@ -17,8 +17,8 @@ from clustrio.node.cluster.authentication import (
 )
 from clustrio.slots.address import Address
 
-from ..clustered import SilentBus
-from ..harness import Failure, MemoryClient, MemoryNode
+from ...support.clustered_node import SilentBus
+from ...support.memory_node import Failure, MemoryClient, MemoryNode
 
 OLD_SECRET, NEW_SECRET = "the-secret-of-yesterday", "the-secret-of-today"
 LOCAL_ADDRESS = Address("127.0.0.1", 6379)

@@ -17,8 +17,8 @@ from clustrio.gossip.turn import GossipTurn
 from clustrio.node.features.notifications import KeyspaceNotifications
 from clustrio.slots.hashing import key_slot
 
-from ..clustered import SilentBus, node_serving_slots
-from ..harness import Failure, MemoryNode
+from ...support.clustered_node import SilentBus, node_serving_slots
+from ...support.memory_node import Failure, MemoryNode
 
 OWN_ID, PEER_ID, OTHER_ID = "a" * 40, "b" * 40, "c" * 40
 _ALL_SLOT_STATS_ARGS = b"CLUSTER SLOT-STATS SLOTSRANGE 0 16383".split()

@@ -5,8 +5,8 @@ import pytest
 from clustrio.gossip import commands as ask
 from clustrio.node.migration.jobs import JobState, MigrationDirection
 
-from ..harness import DecodedReply, Failure, MemoryClient, MemoryNode
-from ..migration.node_pair import MigrationPair, add_migrating_keys, migrating_key, stored_items
+from ...support.memory_node import DecodedReply, Failure, MemoryClient, MemoryNode
+from ...support.migration_pair import MigrationPair, add_migrating_keys, migrating_key, stored_items
 
 DATABASE_COUNT = 4
 

@@ -32,10 +32,9 @@ from clustrio.slots.history import (
 from clustrio.slots.planner.shape import Member, NodeReport, Presence
 from clustrio.slots.slotset import SlotSet
 
-from ..clustered import SilentBus, node_serving_slots
-from ..harness import START_MS, Failure, MemoryNode
-from ..persistence.test_stored_history import LONGEST_RECORD
-from ..replication.test_replica import REPLID, handshake_with_history_reply
+from ...support.clustered_node import SilentBus, node_serving_slots
+from ...support.histories import LONGEST_RECORD, REPLID, handshake_with_history_reply
+from ...support.memory_node import START_MS, Failure, MemoryNode
 
 OWN_ID, PEER_ID, SHARD_ID = "a" * 40, "b" * 40, "c" * 40
 STORED_RECORD = HistoryRecord(SHARD_ID, 100, (Tip(3, 1, OPEN_OFFSET, "e" * 16),))

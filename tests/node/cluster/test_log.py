@@ -12,7 +12,7 @@ from clustrio.gossip.messages import NodeId
 from clustrio.gossip.reasons import ElectionEndReason, FailureSource, RoleChangeReason, VoteRefusal
 from clustrio.node.cluster import log as cluster_log
 
-from ..clustered import node_serving_slots
+from ...support.clustered_node import node_serving_slots
 
 UNKNOWN_NODE_ID = "b" * 40
 

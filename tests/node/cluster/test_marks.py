@@ -6,8 +6,8 @@ from clustrio.node.cluster.cluster import Cluster
 from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.persistence.replay import CommandReplayer
 
-from ..harness import Failure, MemoryClient, take_outbox_bytes
-from ..migration.node_pair import MigrationPair
+from ...support.memory_node import Failure, MemoryClient, take_outbox_bytes
+from ...support.migration_pair import MigrationPair
 
 
 def attach_replica(pair: MigrationPair, *capabilities: str) -> MemoryClient:

@@ -15,8 +15,8 @@ from clustrio.node.durable.storage import parse_history, parse_shard_record, ser
 from clustrio.node.persistence.aof_positions import PositionReader
 from clustrio.node.persistence.status import AofState
 
-from ..clustered import SilentBus
-from ..harness import MemoryNode, MemoryProcess
+from ...support.clustered_node import SilentBus
+from ...support.memory_node import MemoryNode, MemoryProcess
 
 
 def start_durable_node(

@@ -23,7 +23,7 @@ from clustrio.gossip.state import Link, Node
 from clustrio.node.persistence.aof_positions import PositionReader
 from clustrio.slots.planner.shape import DurableMembership
 
-from ..migration.node_pair import ClusteredNode
+from ...support.migration_pair import ClusteredNode
 from .test_shard import start_durable_node
 
 REPLICA_ID: Final = "a" * 40

@@ -5,7 +5,7 @@ import pytest
 from clustrio.node.config.syntax import ConfigFileError
 from clustrio.node.dispatch.acl.userfile import UserFileError
 
-from ..harness import Failure, MemoryClient, MemoryNode, node_without_effect_recording
+from ...support.memory_node import Failure, MemoryClient, MemoryNode, node_without_effect_recording
 
 WRONGPASS_ERROR = Failure("WRONGPASS invalid username-password pair or user is disabled.")
 

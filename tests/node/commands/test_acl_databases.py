@@ -6,7 +6,7 @@ import pytest
 
 from clustrio.node.core import plain
 
-from ..harness import DecodedReply, Failure, MemoryNode
+from ...support.memory_node import DecodedReply, Failure, MemoryNode
 from .test_acl import login
 
 DATABASE_NOPERM_ERROR = Failure("NOPERM No permissions to access database")

@@ -1,6 +1,6 @@
 """Bitmaps: replies, the order in which arguments are checked, effects."""
 
-from ..harness import Failure, MemoryNode
+from ...support.memory_node import Failure, MemoryNode
 
 BAD_OFFSET_ERROR = Failure("ERR bit offset is not an integer or out of range")
 

@@ -9,12 +9,13 @@ from clustrio.node.dispatch.holds import PauseMode, RequestHolds
 from clustrio.node.errors import CommandError
 from clustrio.node.features.blocking import BlockedClients, parse_seconds_timeout_as_ms
 
-from ..harness import (
+from ...support.memory_node import (
     START_MS,
     CommandArg,
     Failure,
     MemoryClient,
     MemoryNode,
+    is_blocked,
     node_without_effect_recording,
 )
 
@@ -40,10 +41,6 @@ def blocked_client(node: MemoryNode, *args: CommandArg) -> MemoryClient:
     assert client.send(args) == []
     assert is_blocked(client)
     return client
-
-
-def is_blocked(client: MemoryClient) -> bool:
-    return client.session.wait is not None
 
 
 # --- timeouts ------------------------------------------------------------------------------------

@@ -4,9 +4,9 @@ import re
 
 import pytest
 
+from ...support.memory_node import DecodedReply, Failure, MemoryClient, MemoryNode
 from ...support.raw import Reply, encode_command
 from ...support.servers import client_of, start_clustrio
-from ..harness import DecodedReply, Failure, MemoryClient, MemoryNode
 from .test_server_differential import encode_raw_reply
 
 

@@ -4,8 +4,8 @@ import pytest
 
 from clustrio.slots.hashing import SLOT_COUNT, hash_tag_for_slot, key_slot
 
-from ..clustered import node_serving_slots
-from ..harness import DecodedReply, Failure, MemoryNode
+from ...support.clustered_node import node_serving_slots
+from ...support.memory_node import DecodedReply, Failure, MemoryNode
 
 
 @pytest.fixture(scope="module")

@@ -27,9 +27,9 @@ from clustrio.node.resp.encoder import RESP2, RESP3
 from clustrio.slots.keyspec import BeginIndex, KeySpec, keynum, one_key
 
 from ...support.engines import NEWEST_ENGINES, REDIS_8_8
+from ...support.memory_node import DecodedReply, DecodedSet, Failure, MemoryNode, decode_replies
 from ...support.raw import RawClient, Reply
 from ...support.servers import client_of
-from ..harness import DecodedReply, DecodedSet, Failure, MemoryNode, decode_replies
 
 #: Commands that Redis 8.8 doesn't have.
 NOT_IN_REDIS_8_8: Final = frozenset(

@@ -4,7 +4,7 @@ replies.
 
 import pytest
 
-from ..harness import START_MS, Failure, MemoryNode, node_without_effect_recording
+from ...support.memory_node import START_MS, Failure, MemoryNode, node_without_effect_recording
 
 _LARGE_VALUE = b"x" * 1000
 

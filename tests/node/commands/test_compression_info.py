@@ -7,7 +7,7 @@ import pytest
 from clustrio.node.core import IS_COMPILED
 from clustrio.node.http.metrics import render_metrics
 
-from ..harness import MemoryNode, info
+from ...support.memory_node import MemoryNode, info
 
 KEYS_PER_TYPE = 600
 #: Every value contains this text, so the dictionary does too.

@@ -5,7 +5,7 @@ import pytest
 from clustrio.node.dispatch.request_stats import RequestStats
 from clustrio.node.observe.traffic import TrafficStats
 
-from ..harness import Failure, MemoryNode
+from ...support.memory_node import Failure, MemoryNode
 
 
 class MemoryConfigFile:

@@ -5,7 +5,7 @@ import pytest
 from clustrio.node.commands import debug
 from clustrio.node.dispatch.debug_switches import DebugSwitches
 
-from ..harness import Failure, MemoryNode
+from ...support.memory_node import Failure, MemoryNode
 
 
 def debug_node(**settings: str | int) -> MemoryNode:

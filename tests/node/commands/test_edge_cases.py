@@ -4,8 +4,8 @@ import shlex
 
 import pytest
 
-from ..harness import MemoryNode
-from ..reply_tables import assert_replies
+from ...support.memory_node import MemoryNode
+from ...support.reply_tables import assert_replies
 
 EDGE_CASE_DIALOGUES = {
     "keys": """

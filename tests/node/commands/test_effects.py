@@ -10,9 +10,9 @@ from random import Random
 
 import pytest
 
-from ...differential.grammars import COMMON_RULES, GRAMMARS
-from ...differential.requests import draw_steps
-from ..harness import DecodedReply, MemoryNode
+from ...support.generation.grammars import COMMON_RULES, GRAMMARS
+from ...support.generation.requests import draw_steps
+from ...support.memory_node import DecodedReply, MemoryNode
 
 STEP_COUNT = 1000
 #: The replica applies each command this much later, which exposes any relative time that is

@@ -10,10 +10,10 @@ import pytest
 from clustrio.node.dispatch.context import NodeContext
 
 from ...support.engines import REDIS_7_4
+from ...support.memory_node import DecodedReply, MemoryNode
 from ...support.raw import RawClient
 from ...support.servers import client_of, start_clustrio
 from ...support.waiting import wait_for
-from ..harness import DecodedReply, MemoryNode
 
 _LIBRARY_SHEBANG: Final = "#!lua name=lib\n"
 _LIBRARY: Final = (

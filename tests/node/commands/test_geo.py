@@ -2,7 +2,7 @@
 
 import pytest
 
-from ..harness import DecodedReply, Failure, MemoryNode
+from ...support.memory_node import DecodedReply, Failure, MemoryNode
 
 SYNTAX_ERROR = Failure("ERR syntax error")
 

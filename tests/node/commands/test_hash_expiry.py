@@ -12,7 +12,7 @@ from clustrio.node.formats.rdb import (
     write_snapshot,
 )
 
-from ..harness import DecodedReply, Failure, MemoryNode
+from ...support.memory_node import DecodedReply, Failure, MemoryNode
 
 MISSING_FIELDS_ERROR = Failure(
     "ERR Mandatory argument FIELDS is missing or not at the right position"

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 
 
 @pytest.mark.parametrize("length", [1, 100, 1023, 1024, 5000])

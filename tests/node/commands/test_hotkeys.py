@@ -7,10 +7,10 @@ import pytest
 from clustrio.node.features.hot_key_tracking import HotKeyTracking
 
 from ...support.engines import REDIS_8_8
+from ...support.memory_node import DecodedReply, MemoryNode, node_without_effect_recording
 from ...support.raw import Reply
 from ...support.servers import client_of, start_clustrio
 from ...support.waiting import wait_for
-from ..harness import DecodedReply, MemoryNode, node_without_effect_recording
 
 INVALID_START_ARGS = """
     |X 1 CPU|METRICS 1|METRICS 0 CPU|METRICS x CPU|METRICS 3 CPU NET CPU|METRICS 2 CPU

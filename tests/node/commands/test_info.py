@@ -9,8 +9,8 @@ from clustrio.node.features.client_eviction import IDLE_CLIENT_BYTES, client_byt
 from clustrio.node.observe.registry import InfoRegistry
 from clustrio.node.observe.traffic import TrafficStats
 
-from ..clustered import node_serving_slots
-from ..harness import MemoryNode, info
+from ...support.clustered_node import node_serving_slots
+from ...support.memory_node import MemoryNode, info
 
 SECTION_TITLES = (
     *("Server", "TLS", "Clients", "Memory", "Persistence", "Threads", "Stats"),

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ..harness import MemoryNode, info
+from ...support.memory_node import MemoryNode, info
 
 
 def test_info_stats_counts_active_expiry_separately(node: MemoryNode) -> None:

@@ -6,7 +6,7 @@ import pytest
 
 from clustrio.node.errors import CommandError
 
-from ..harness import START_MS, CommandArg, DecodedReply, Failure, MemoryNode
+from ...support.memory_node import START_MS, CommandArg, DecodedReply, Failure, MemoryNode
 
 NO_SUCH_DB = "ERR DB index is out of range"
 NO_SUCH_KEY = "ERR no such key"

@@ -4,7 +4,7 @@ notifications.
 
 import pytest
 
-from ..harness import CommandArg, MemoryNode
+from ...support.memory_node import CommandArg, MemoryNode
 
 Events = list[tuple[str, bytes, bytes]]
 

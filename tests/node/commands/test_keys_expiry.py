@@ -2,7 +2,7 @@
 
 import pytest
 
-from ..harness import START_MS, MemoryNode
+from ...support.memory_node import START_MS, MemoryNode
 
 
 @pytest.fixture

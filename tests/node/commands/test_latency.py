@@ -10,7 +10,7 @@ from clustrio.node.dispatch.latency import HISTORY_LENGTH
 from clustrio.node.dispatch.request_stats import RequestStats
 from clustrio.node.observe.percentiles import cumulative_histogram, percentile_us
 
-from ..harness import START_MS, Failure, MemoryNode
+from ...support.memory_node import START_MS, Failure, MemoryNode
 
 START_S = START_MS // 1000
 

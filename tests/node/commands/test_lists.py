@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from ..harness import DecodedReply, Failure, MemoryNode
+from ...support.memory_node import DecodedReply, Failure, MemoryNode
 
 SYNTAX_ERROR = Failure("ERR syntax error")
 WRONG_TYPE = Failure("WRONGTYPE Operation against a key holding the wrong kind of value")

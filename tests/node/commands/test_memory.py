@@ -4,7 +4,7 @@ import pytest
 
 from clustrio.node.core import LIFETIME_BYTES
 
-from ..harness import MemoryNode, info
+from ...support.memory_node import MemoryNode, info
 
 
 @pytest.mark.uncompressed

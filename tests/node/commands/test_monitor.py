@@ -4,7 +4,7 @@ import pytest
 
 from clustrio.node.features.monitors import Monitors, quote_argument
 
-from ..harness import (
+from ...support.memory_node import (
     START_MS,
     Failure,
     MemoryClient,

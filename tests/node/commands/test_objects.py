@@ -2,7 +2,7 @@
 
 import pytest
 
-from ..harness import DecodedReply, Failure, MemoryNode
+from ...support.memory_node import DecodedReply, Failure, MemoryNode
 
 IDLE_TIME_NOT_TRACKED_ERROR = Failure(
     "ERR An LFU maxmemory policy is selected, idle time not tracked. Please note that when "

@@ -5,7 +5,7 @@ import pytest
 from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.persistence.replay import CommandReplayer
 
-from ..harness import DecodedReply, MemoryNode, info
+from ...support.memory_node import DecodedReply, MemoryNode, info
 
 
 @pytest.mark.parametrize("is_observed", [False, True])

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 
 
 def test_subscriber_is_woken_once_for_multiple_messages(node: MemoryNode) -> None:

@@ -10,7 +10,7 @@ from clustrio.node.values.glob import glob_match
 from clustrio.node.values.scanning import SLOT_KEYS_MAX, maybe_slot_of_pattern
 from clustrio.slots.hashing import key_slot
 
-from ..harness import CommandArg, Failure, MemoryNode, node_without_effect_recording
+from ...support.memory_node import CommandArg, Failure, MemoryNode, node_without_effect_recording
 
 INVALID_CURSOR_ERROR = Failure("ERR invalid cursor")
 

@@ -5,7 +5,7 @@ import pytest
 from clustrio.node.dispatch.debug_switches import DebugSwitches
 from clustrio.node.formats.rdb import decode_value_untrusted
 
-from ..harness import Failure, MemoryNode
+from ...support.memory_node import Failure, MemoryNode
 
 BAD_CHECKSUM_ERROR = Failure("ERR DUMP payload version or checksum are wrong")
 BAD_FORMAT_ERROR = Failure("ERR Bad data format")

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ..harness import START_MS, Failure, MemoryNode
+from ...support.memory_node import START_MS, Failure, MemoryNode
 
 SHUTDOWN_FAILED = Failure("ERR Errors trying to SHUTDOWN. Check logs.")
 

@@ -9,9 +9,9 @@ from typing import Final
 import pytest
 
 from ...support.engines import REDIS_8_8
+from ...support.memory_node import MemoryNode
 from ...support.raw import RawClient, Reply
 from ...support.servers import client_of
-from ..harness import MemoryNode
 
 pytestmark = pytest.mark.redis_model
 

@@ -6,7 +6,7 @@ import pytest
 
 from clustrio.node.core.types.members import REPEATED_PICKS_MAX
 
-from ..harness import DecodedReply, Failure, MemoryNode
+from ...support.memory_node import DecodedReply, Failure, MemoryNode
 
 SYNTAX_ERROR = Failure("ERR syntax error")
 WRONG_TYPE = Failure("WRONGTYPE Operation against a key holding the wrong kind of value")

@@ -4,7 +4,7 @@ import pytest
 
 from clustrio.node.dispatch.request_stats import RequestStats
 
-from ..harness import START_MS, MemoryNode, info
+from ...support.memory_node import START_MS, MemoryNode, info
 
 
 def node_logging_all_commands(**settings: str | int) -> MemoryNode:

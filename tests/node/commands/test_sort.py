@@ -4,7 +4,7 @@ import pytest
 
 from clustrio.slots.hashing import key_slot
 
-from ..harness import CommandArg, DecodedReply, Failure, MemoryNode
+from ...support.memory_node import CommandArg, DecodedReply, Failure, MemoryNode
 
 INVALID_SCORE_ERROR = Failure("ERR One or more scores can't be converted into double")
 

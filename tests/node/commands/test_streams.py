@@ -4,7 +4,7 @@ propagated.
 
 import pytest
 
-from ..harness import START_MS, DecodedReply, Failure, MemoryNode
+from ...support.memory_node import START_MS, DecodedReply, Failure, MemoryNode
 
 INVALID_ID = "ERR Invalid stream ID specified as stream command argument"
 MAX_SEQUENCE_NUMBER = 2**64 - 1

@@ -5,7 +5,7 @@ XPENDING.
 from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.persistence.replay import CommandReplayer
 
-from ..harness import START_MS, DecodedReply, Failure, MemoryNode
+from ...support.memory_node import START_MS, DecodedReply, Failure, MemoryNode
 from .test_streams import create_group_and_read, fill_stream, pending_ids
 
 NOW_MS_ARG = b"%d" % START_MS

@@ -6,7 +6,7 @@ from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.formats.rdb import decode_value_untrusted, encode_value
 from clustrio.node.persistence.replay import CommandReplayer
 
-from ..harness import DecodedReply, Failure, MemoryNode
+from ...support.memory_node import DecodedReply, Failure, MemoryNode
 
 
 def xinfo_stream(node: MemoryNode) -> dict[bytes, DecodedReply]:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ..harness import START_MS, DecodedReply, Failure, MemoryClient, MemoryNode
+from ...support.memory_node import START_MS, DecodedReply, Failure, MemoryClient, MemoryNode
 from .test_streams import create_group_and_read, fill_stream
 
 NOW_MS_ARG = b"%d" % START_MS

@@ -6,7 +6,7 @@ from clustrio.node.core import ListValue
 from clustrio.node.dispatch.request_stats import RequestStats
 from clustrio.node.dispatch.session import ClientKind
 
-from ..harness import DecodedReply, Failure, MemoryNode
+from ...support.memory_node import DecodedReply, Failure, MemoryNode
 
 WRONG_TYPE = Failure("WRONGTYPE Operation against a key holding the wrong kind of value")
 

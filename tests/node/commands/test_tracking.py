@@ -5,7 +5,13 @@ import pytest
 from clustrio.node.features.client_eviction import IDLE_CLIENT_BYTES
 from clustrio.node.features.tracking import ClientTracking
 
-from ..harness import DecodedReply, Failure, MemoryClient, MemoryNode, node_without_effect_recording
+from ...support.memory_node import (
+    DecodedReply,
+    Failure,
+    MemoryClient,
+    MemoryNode,
+    node_without_effect_recording,
+)
 
 
 def take_invalidations(client: MemoryClient) -> list[DecodedReply]:

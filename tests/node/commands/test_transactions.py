@@ -8,9 +8,9 @@ import pytest
 
 from clustrio.gossip import commands as ask
 
-from ..clustered import node_serving_slots
-from ..harness import Failure, MemoryClient, MemoryNode
-from ..migration.node_pair import TAGS, MigrationPair
+from ...support.clustered_node import node_serving_slots
+from ...support.memory_node import Failure, MemoryClient, MemoryNode
+from ...support.migration_pair import TAGS, MigrationPair
 
 _EXECABORT_PREFIX = "EXECABORT Transaction discarded because of: "
 _EXECABORT_PREVIOUS_ERRORS = Failure("EXECABORT Transaction discarded because of previous errors.")

@@ -11,7 +11,7 @@ from clustrio.node.commands import load_families
 from clustrio.node.dispatch.registry import declared_commands, walk_specs
 from clustrio.node.dispatch.unsupported import UNSUPPORTED_COMMANDS
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 
 _NODE_PACKAGE_DIR = Path(clustrio.node.__file__).parent
 

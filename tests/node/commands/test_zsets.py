@@ -2,7 +2,7 @@
 
 import pytest
 
-from ..harness import DecodedReply, MemoryNode
+from ...support.memory_node import DecodedReply, MemoryNode
 
 
 def test_zset_encoding_follows_zset_max_listpack_limits(node: MemoryNode) -> None:

@@ -16,7 +16,11 @@ from clustrio.node.config import Config, ConfigFileError, join_config_sources, p
 from clustrio.node.config.syntax import decode_lossless, encode_lossless, split_args
 from clustrio.node.errors import CommandError
 
-from .oracle import ReferenceRedisClient, redis_startup_error, running_reference_redis
+from ...support.reference_redis import (
+    ReferenceRedisClient,
+    redis_startup_error,
+    running_reference_redis,
+)
 
 pytestmark = pytest.mark.redis_model
 

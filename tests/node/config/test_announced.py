@@ -19,8 +19,8 @@ from clustrio.gossip.outputs import Send
 from clustrio.gossip.wire import decode_untrusted, encode
 from clustrio.node.cluster.options import GOSSIP_DIRECTIVES
 
-from ..clustered import SilentBus
-from ..harness import Failure, MemoryNode
+from ...support.clustered_node import SilentBus
+from ...support.memory_node import Failure, MemoryNode
 
 UNKNOWN_NODE_HEADER: Final = Header(
     "f" * 40, 0, 0, 0, 1, 2, NodeFlag.PRIMARY, "", 0, True, MessageFlag.EXT_DATA

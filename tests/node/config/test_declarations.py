@@ -23,7 +23,7 @@ from clustrio.node.core.sources import without_comments
 from clustrio.tools.dev.docs import reference
 from clustrio.tools.dev.gen import conf_example
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 
 ALL_DIRECTIVES = AllDirectives.directives()
 

@@ -4,7 +4,7 @@ from typing import Any
 
 from clustrio.node import core
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 
 _SCAN_COMMAND_BY_TYPE: dict[Any, str] = {
     core.HashValue: "HSCAN",

@@ -10,8 +10,8 @@ from clustrio.node.http.responses import build_get_response
 from clustrio.node.platforms import clocks
 from clustrio.node.scripting.running import RunningScript
 
-from ..harness import START_MS, CommandArg, MemoryNode, node_without_effect_recording
-from .test_twin_loop import create_node_with_loop
+from ...support.memory_node import START_MS, CommandArg, MemoryNode, node_without_effect_recording
+from ...support.request_templates import create_node_with_loop
 
 #: Takes at least a millisecond, in the compiled core.
 _SLOW_SORT_REQUEST = ("SORT", "numbers", "DESC", "LIMIT", 0, 1)

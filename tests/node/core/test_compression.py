@@ -19,7 +19,7 @@ from clustrio.node.data.digest import data_digest
 from clustrio.slots.hashing import key_slot
 
 from ...support.compressing import force_compression, sample_dictionary, sample_text
-from ..harness import MemoryNode, node_without_effect_recording
+from ...support.memory_node import MemoryNode, node_without_effect_recording
 
 _UNLIMITED_BYTES = 1 << 62
 needs_compiled = pytest.mark.skipif(not core.IS_COMPILED, reason="there is no compiled core")

@@ -22,10 +22,10 @@ from clustrio.node.dispatch.registry import CommandSpec, Trait, declared_command
 from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.persistence.replay import CommandReplayer
 
-from ...differential import grammars
-from ...differential.requests import ArgumentGenerator, Command, draw_arguments
-from ...differential.vocabulary import make_vocabulary, one_of_values
-from ..harness import START_MS, DecodedReply, MemoryNode, decode_replies
+from ...support.generation import grammars
+from ...support.generation.requests import ArgumentGenerator, Command, draw_arguments
+from ...support.generation.vocabulary import make_vocabulary, one_of_values
+from ...support.memory_node import START_MS, DecodedReply, MemoryNode, decode_replies
 
 #: The requests to send, the type of each key, and the keys that have expired.
 ExpiredKeyCase = tuple[list[Command], dict[bytes, str], list[bytes]]

@@ -9,7 +9,7 @@ import pytest
 from clustrio.node import core
 from clustrio.slots.hashing import key_slot
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 
 pytestmark = pytest.mark.skipif(not core.IS_COMPILED, reason="there is no compiled core")
 

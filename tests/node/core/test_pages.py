@@ -12,7 +12,7 @@ from clustrio.node import core
 from clustrio.node.core import page_stats
 from clustrio.node.data.digest import data_digest
 
-from ..harness import CommandArg, MemoryNode, node_without_effect_recording
+from ...support.memory_node import CommandArg, MemoryNode, node_without_effect_recording
 
 pytestmark = pytest.mark.skipif(not core.IS_COMPILED, reason="the pure-Python core has no pages")
 

@@ -23,7 +23,7 @@ from clustrio.node.formats.rdb import (
 from clustrio.node.formats.rdb.errors import CorruptDataError
 from clustrio.node.values.listpack import build_listpack, elements_as_bytes, encode_element
 
-from ..formats.rdb.harness import build_snapshot, new_keyspace, random_byte_string
+from ...support.rdb.harness import build_snapshot, new_keyspace, random_byte_string
 
 
 class SlowPathSink(KeyspaceSink):

@@ -8,7 +8,7 @@ import pytest
 
 from clustrio.node.core.types import hyperloglog_format
 
-from ..harness import Failure, MemoryNode
+from ...support.memory_node import Failure, MemoryNode
 
 
 def _expected_pfadd_result(

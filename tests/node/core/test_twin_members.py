@@ -10,7 +10,7 @@ from clustrio.node import core
 from clustrio.node.core import plain
 from clustrio.node.data.collection_limits import CollectionLimits
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 from .scans import scan_step
 
 compiled: Any = pytest.importorskip(

@@ -10,7 +10,7 @@ import pytest
 from clustrio.node import core
 from clustrio.node.core.types import zsets
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 from .scans import scan_step
 
 pytestmark = pytest.mark.skipif(not core.IS_COMPILED, reason="there is no compiled core")

@@ -7,7 +7,7 @@ import pytest
 from clustrio.node.data.chores import CHORE_STEP_MAX_NS, MIN_TIME_SHARE, Chore, Chores
 from clustrio.node.http.metrics import render_metrics
 
-from ..harness import MemoryNode, info
+from ...support.memory_node import MemoryNode, info
 
 HIGH_BACKLOG = 1000
 SECOND_NS = 10**9

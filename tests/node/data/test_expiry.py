@@ -12,7 +12,7 @@ from clustrio.node.dispatch.context import NodeContext
 from clustrio.node.errors import OUT_OF_MEMORY
 from clustrio.node.persistence.aof_buffer import AofBuffer
 
-from ..harness import MemoryNode, decode_replies, info, node_without_effect_recording
+from ...support.memory_node import MemoryNode, decode_replies, info, node_without_effect_recording
 
 
 def set_keys(node: MemoryNode, numbers: range, *options: str | int, tag: str = "") -> None:

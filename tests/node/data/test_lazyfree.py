@@ -13,7 +13,7 @@ from clustrio.node.data.chores import Chores
 from clustrio.node.data.lazyfree import LAZYFREE_MIN_ELEMENTS, LazyFree
 from clustrio.node.dispatch.context import NodeContext
 
-from ..harness import MemoryNode, node_without_effect_recording
+from ...support.memory_node import MemoryNode, node_without_effect_recording
 
 
 class WeakReferenceable:

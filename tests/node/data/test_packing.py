@@ -11,7 +11,7 @@ from clustrio.node.core import IS_COMPILED
 from clustrio.node.extensions import watching
 from clustrio.node.modules.json.documents import Document
 
-from ..harness import MemoryNode, node_without_effect_recording
+from ...support.memory_node import MemoryNode, node_without_effect_recording
 
 pytestmark = pytest.mark.skipif(not IS_COMPILED, reason="the pure-Python core packs nothing")
 

@@ -8,7 +8,7 @@ from clustrio.node.data.effects import EffectBatch, PropagatedCommand, Propagati
 from clustrio.node.data.propagation import CommandStream, encode_command
 from clustrio.node.resp.encoder import LARGE_STRING_BYTES
 
-from ..harness import CommandArg, MemoryNode
+from ...support.memory_node import CommandArg, MemoryNode
 
 
 def batch(*commands: tuple[int, list[bytes]]) -> EffectBatch:

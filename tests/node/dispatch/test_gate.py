@@ -4,7 +4,7 @@ import pytest
 
 from clustrio.node.errors import CommandError
 
-from ..harness import (
+from ...support.memory_node import (
     CommandArg,
     Failure,
     MemoryClient,

@@ -7,8 +7,8 @@ import pytest
 from clustrio.node.core import SAMPLE_BYTES
 from clustrio.node.dispatch.hot_keys import HotKeys
 
+from ...support.memory_node import MemoryNode
 from ...support.raw import encode_command
-from ..harness import MemoryNode
 
 FIND_COMMAND = MemoryNode().machine.gate.find
 

@@ -23,9 +23,9 @@ from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.http.connection import HttpConnection
 from clustrio.node.runtime.replication.primary_stream import StreamApplier
 
+from ...support.fake_replicas import make_synced_replica
+from ...support.memory_node import node_without_effect_recording
 from ...support.raw import encode_command
-from ..harness import node_without_effect_recording
-from ..replication.fake_replicas import make_synced_replica
 
 pytestmark = pytest.mark.slow
 

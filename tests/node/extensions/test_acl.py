@@ -15,8 +15,8 @@ from clustrio.node.extensions.watching import MODULE_IMPORTERS
 from clustrio.node.modules.search.index import Index
 from clustrio.node.modules.time_series import multi_series, reading
 
-from ..harness import Failure, MemoryClient
-from .search.test_cluster import InMemoryShard
+from ...support.job_runners import InMemoryShard
+from ...support.memory_node import Failure, MemoryClient
 
 #: Requests for keys that the user eve may not read. `{}` is the index of those keys, or its alias.
 FORBIDDEN_REQUESTS = """\

@@ -16,7 +16,7 @@ from clustrio.node import extensions
 from clustrio.node.dispatch.argument_syntax import Argument, ArgumentType, parse_arguments
 from clustrio.node.extensions import budget
 
-from ..harness import CommandArg, Failure, MemoryNode, node_without_effect_recording
+from ...support.memory_node import CommandArg, Failure, MemoryNode, node_without_effect_recording
 
 _MEMORY_BUDGET_ERROR = Failure("ERR the command needs more than 1 MB, see 'maxmemory'")
 _TIME_LIMIT_ERROR = Failure("ERR the command would exceed 'extension-time-limit'")

@@ -13,14 +13,14 @@ from clustrio.node import core
 from clustrio.node.data.digest import data_digest
 from clustrio.node.persistence.aof_buffer import AofBuffer
 
-from ..core.test_twin_loop import (
+from ...support.memory_node import node_without_effect_recording
+from ...support.request_templates import (
     COLLECTION_TEMPLATES,
     REQUEST_TEMPLATES,
     create_node_with_loop,
     parse_templates,
     random_arg,
 )
-from ..harness import node_without_effect_recording
 
 pytestmark = pytest.mark.skipif(not core.IS_COMPILED, reason="there is no compiled core")
 

@@ -8,7 +8,7 @@ import pytest
 
 from clustrio.extension import SavedParts
 
-from ..harness import Failure, MemoryNode
+from ...support.memory_node import Failure, MemoryNode
 
 _BAD_FORMAT_ERROR = Failure("ERR Bad data format")
 #: For each module, commands that create a value and commands that access all of it.

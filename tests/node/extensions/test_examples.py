@@ -9,7 +9,7 @@ import clustrio
 from clustrio import extension
 from clustrio.node.extensions.loading import load_extension_source
 
-from ..harness import Failure, MemoryNode
+from ...support.memory_node import Failure, MemoryNode
 
 _GUIDE = Path(clustrio.__file__).parent / "docs/pages/develop/extensions.md"
 

@@ -4,8 +4,8 @@ LOADCHUNK.
 
 import pytest
 
-from ..harness import Failure, MemoryNode
-from ..reply_tables import assert_replies
+from ...support.memory_node import Failure, MemoryNode
+from ...support.reply_tables import assert_replies
 
 ITEMS = range(100)
 #: Filters that are far too small for all items.

@@ -35,8 +35,8 @@ from clustrio.node.persistence.replay import CommandReplayer
 from clustrio.node.runtime.extensions import time_limit
 from clustrio.node.runtime.extensions.time_limit import ExtensionWatchdog
 
+from ...support.memory_node import START_MS, DecodedSet, Failure, MemoryNode
 from ...support.waiting import wait_for
-from ..harness import START_MS, DecodedSet, Failure, MemoryNode
 
 
 class NumberListValue(Value, name="test-pile", version=2):

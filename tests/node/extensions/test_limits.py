@@ -12,7 +12,7 @@ from clustrio.node.data.module_types import Value, decode_module_id
 from clustrio.node.formats.rdb.errors import RefusedValueError
 from clustrio.node.formats.rdb.modules import load_parts
 
-from ..harness import Failure, MemoryNode
+from ...support.memory_node import Failure, MemoryNode
 
 _CREATE_SKETCH_COMMANDS = (
     *("BF.RESERVE k 0.01 10000", "CF.RESERVE k 20000", "CMS.INITBYDIM k 2000 5"),

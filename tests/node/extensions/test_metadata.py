@@ -7,8 +7,8 @@ import pytest
 from clustrio.extension import OK, Call, command, metadata, set_metadata
 from clustrio.node.runtime.persistence.file_loader import LoadError, load_snapshot
 
-from ..formats.rdb.harness import build_snapshot, metadata_field
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
+from ...support.rdb.harness import build_snapshot, metadata_field
 
 
 @pytest.fixture(scope="module", autouse=True)

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 
 _REPLIES_DIRECTORY = Path(__file__).parent / "replies"
 

@@ -6,8 +6,8 @@ from random import Random
 
 import pytest
 
-from ..harness import MemoryNode
-from ..reply_tables import assert_replies
+from ...support.memory_node import MemoryNode
+from ...support.reply_tables import assert_replies
 
 REPLY_TABLES = {
     "count-min": """

@@ -1,14 +1,13 @@
 """Extension commands that wait with `yield`, and `@watches` callbacks."""
 
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 
 import pytest
 
 from clustrio.extension import Change, Error, Key, Value, command, now, run_in_thread, watches
-from clustrio.node.dispatch.session import Session
-from clustrio.node.extensions.work import DoneCallback, ShardRequest, SuspendedCommands, ThreadJob
 
-from ..harness import Failure, MemoryNode
+from ...support.job_runners import install_manual_job_runner
+from ...support.memory_node import Failure, MemoryNode
 
 
 class TextValue(Value, name="test-note"):
@@ -71,23 +70,6 @@ def _declare_test_commands() -> None:
 
 def _change_as_tuple(change: Change) -> tuple[int, bytes | None, object]:
     return change.database, change.key, change.value
-
-
-class ManualJobRunner:
-    """Queues background jobs until the test runs them."""
-
-    def __init__(self) -> None:
-        self.jobs: list[Callable[[], None]] = []
-
-    def begin(self, session: Session, job: ThreadJob | ShardRequest, done: DoneCallback) -> None:
-        assert isinstance(job, ThreadJob)
-        self.jobs.append(lambda: done(job.function(*job.arguments), None))
-
-
-def install_manual_job_runner(node: MemoryNode) -> ManualJobRunner:
-    runner = ManualJobRunner()
-    node.machine.parts[SuspendedCommands].connect(runner)
-    return runner
 
 
 def test_other_clients_are_served_while_extension_command_yields(node: MemoryNode) -> None:

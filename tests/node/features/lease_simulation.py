@@ -12,7 +12,7 @@ from attrs import define, field
 from clustrio.node.features.leases import Leases
 from clustrio.slots.hashing import key_slot
 
-from ..harness import MemoryClient, MemoryNode
+from ...support.memory_node import MemoryClient, MemoryNode
 
 KEYS = (b"a", b"b", b"c")
 SLOTS = frozenset(map(key_slot, KEYS))

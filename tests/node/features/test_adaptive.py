@@ -7,10 +7,16 @@ import pytest
 
 from clustrio.node.core import IS_COMPILED, AdaptivePolicy, ReuseSample
 from clustrio.node.core.store import adaptive, reuse
-from clustrio.tools.dev.bench.hits.traces import Trace, miss_ratio_lower_bounds, synthetic_trace
+from clustrio.tools.dev.workloads.traces import Trace, miss_ratio_lower_bounds, synthetic_trace
 from clustrio.tools.observe.miss_ratio import MissRatioCurve, parse_curve
 
-from ..harness import Failure, MemoryNode, as_bytes, info, node_without_effect_recording
+from ...support.memory_node import (
+    Failure,
+    MemoryNode,
+    as_bytes,
+    info,
+    node_without_effect_recording,
+)
 
 REQUEST_COUNT = 40_000
 VALUE = b"x" * 500

@@ -19,11 +19,11 @@ from clustrio.node.core.store.dictionaries import train
 from clustrio.node.data import compression, dictionary_trials
 from clustrio.node.dispatch.argument_syntax import Argument, ArgumentType
 
-from ...differential.requests import ArgumentGenerator, Command, Rule
-from ...differential.vocabulary import one_of_values
-from ...fuzz.extremes import RULES
+from ...support.generation.extremes import RULES
+from ...support.generation.requests import ArgumentGenerator, Command, Rule
+from ...support.generation.vocabulary import one_of_values
+from ...support.memory_node import CommandArg, Failure, MemoryNode, as_bytes
 from ...support.raw import encode_command
-from ..harness import CommandArg, Failure, MemoryNode, as_bytes
 from .test_compression_limit import CompressionNode
 
 pytestmark = [

@@ -21,7 +21,7 @@ from clustrio.node.dispatch.context import NodeContext
 from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.persistence.replay import CommandReplayer
 
-from ..harness import (
+from ...support.memory_node import (
     CommandArg,
     DecodedReply,
     Failure,

@@ -8,7 +8,7 @@ from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.features.client_eviction import IDLE_CLIENT_BYTES
 from clustrio.node.features.eviction import Eviction
 
-from ..harness import CommandArg, Failure, MemoryNode
+from ...support.memory_node import CommandArg, Failure, MemoryNode
 
 OOM = Failure("OOM command not allowed when used memory > 'maxmemory'.")
 

@@ -7,8 +7,8 @@ from clustrio.node.dispatch.session import Session
 from clustrio.node.features.leases import DbKey, Lease, Leases
 from clustrio.slots.hashing import key_slot
 
-from ..clustered import node_serving_slots
-from ..harness import Failure, MemoryNode
+from ...support.clustered_node import node_serving_slots
+from ...support.memory_node import Failure, MemoryNode
 from .lease_simulation import run_simulation
 
 

@@ -5,8 +5,8 @@ atomic.
 from clustrio.gossip import commands as ask
 from clustrio.node.features.maintenance import MaintenanceNotifier, format_slots
 
-from ..harness import Failure, MemoryClient, MemoryNode
-from ..migration.node_pair import MigrationPair
+from ...support.memory_node import Failure, MemoryClient, MemoryNode
+from ...support.migration_pair import MigrationPair
 
 _ENABLE_NOTIFICATIONS = (
     "CLIENT",

@@ -14,7 +14,7 @@ from clustrio.node.features.tracking import ClientTracking
 from clustrio.node.formats.rdb import RdbLayout, RdbMetadata
 from clustrio.node.persistence.status import BackgroundSaveKind
 
-from ..harness import DecodedReply, MemoryNode, info, node_without_effect_recording
+from ...support.memory_node import DecodedReply, MemoryNode, info, node_without_effect_recording
 
 MB = 1 << 20
 

@@ -4,7 +4,12 @@ import pytest
 
 from clustrio.node.features.notifications import KeyspaceNotifications
 
-from ..harness import DecodedReply, MemoryClient, MemoryNode, node_without_effect_recording
+from ...support.memory_node import (
+    DecodedReply,
+    MemoryClient,
+    MemoryNode,
+    node_without_effect_recording,
+)
 
 
 def connect_subscriber(node: MemoryNode, pattern: str = "__key*") -> MemoryClient:

@@ -3,7 +3,7 @@
 from clustrio.node.features.pubsub import PubSub, Subscriptions
 from clustrio.slots.hashing import key_slot
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 
 
 def test_losing_slot_unsubscribes_its_shard_channel_subscribers() -> None:

@@ -10,7 +10,7 @@ from clustrio.node.features.memory_limit import MemoryLimit
 from clustrio.node.features.pending_logins import PendingLogins
 from clustrio.node.features.resident_memory import ResidentMemory, auto_maxmemory_bytes
 
-from ..harness import MemoryNode, info
+from ...support.memory_node import MemoryNode, info
 
 MB = 1 << 20
 _VALUE = b"v" * (MB // 4)

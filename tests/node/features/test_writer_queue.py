@@ -8,9 +8,16 @@ import pytest
 
 from clustrio.node.runtime.clients.dataplane import DataPlane
 
+from ...support.data_plane import SocketPairClient, run_pass
+from ...support.memory_node import (
+    CommandArg,
+    DecodedReply,
+    MemoryClient,
+    MemoryNode,
+    decode_replies,
+    info,
+)
 from ...support.raw import encode_command
-from ..harness import CommandArg, DecodedReply, MemoryClient, MemoryNode, decode_replies, info
-from ..runtime.test_dataplane import SocketPairClient, run_pass
 
 MB = 1 << 20
 

@@ -24,8 +24,8 @@ from clustrio.node.http.responses import error_response, http_error_from_reply
 from clustrio.slots.address import Address
 from clustrio.slots.hashing import SLOT_COUNT, key_slot
 
-from ..clustered import node_serving_slots
-from ..harness import MemoryNode
+from ...support.clustered_node import node_serving_slots
+from ...support.memory_node import MemoryNode
 
 _OTHER = Address("10.0.0.2", 7002)
 

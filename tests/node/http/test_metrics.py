@@ -10,7 +10,7 @@ import pytest
 
 from clustrio.node.http.metrics import render_metrics
 
-from ..clustered import node_serving_slots
+from ...support.clustered_node import node_serving_slots
 
 _ROOT = Path(__file__).resolve().parents[3]
 _DEPLOY = _ROOT / "tools" / "deploy"

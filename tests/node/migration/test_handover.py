@@ -8,8 +8,14 @@ from clustrio.gossip.state import mask_to_bitmap
 from clustrio.node.migration.handover import DurableHandovers
 from clustrio.node.migration.jobs import JobState, MigrationDirection
 
-from ..harness import DecodedReply
-from .node_pair import ClusteredNode, MigrationPair, add_migrating_keys, migrating_key, stored_items
+from ...support.memory_node import DecodedReply
+from ...support.migration_pair import (
+    ClusteredNode,
+    MigrationPair,
+    add_migrating_keys,
+    migrating_key,
+    stored_items,
+)
 
 SLOT_NOT_SERVED_ERROR = "CLUSTERDOWN Hash slot not served"
 

@@ -3,8 +3,8 @@
 from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.persistence.replay import CommandReplayer
 
-from ..harness import DecodedReply, MemoryNode
-from .node_pair import (
+from ...support.memory_node import DecodedReply, MemoryNode
+from ...support.migration_pair import (
     ClusteredNode,
     MigrationPair,
     add_migrating_keys,

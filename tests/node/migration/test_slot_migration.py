@@ -15,8 +15,8 @@ from clustrio.node.migration.exports import PIECE_KEYS
 from clustrio.node.migration.jobs import JobState, MigrationDirection
 from clustrio.node.persistence.status import AOF_BUFFER_MAX_BYTES
 
-from ..harness import CommandArg, Failure
-from .node_pair import (
+from ...support.memory_node import CommandArg, Failure
+from ...support.migration_pair import (
     TAGS,
     ClusteredNode,
     MigrationPair,

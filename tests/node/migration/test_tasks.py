@@ -4,8 +4,8 @@ import pytest
 
 from clustrio.node.migration.jobs import SlotMigrationJob
 
-from ..harness import DecodedReply, Failure, MemoryNode
-from .node_pair import ClusteredNode, MigrationPair, add_migrating_keys, stored_items
+from ...support.memory_node import DecodedReply, Failure, MemoryNode
+from ...support.migration_pair import ClusteredNode, MigrationPair, add_migrating_keys, stored_items
 
 MIGRATION = ("CLUSTER", "MIGRATION")
 NO_SUCH_JOB = Failure("ERR No such slot migration job")

@@ -9,9 +9,8 @@ import pytest
 from clustrio.node.dispatch.holds import PauseMode, RequestHolds
 from clustrio.node.migration.transfers import KeyTransfer, KeyTransfers, MigrateExchange
 
+from ...support.memory_node import CommandArg, Failure, MemoryNode, is_blocked
 from ...support.raw import encode_command
-from ..commands.test_blocking import is_blocked
-from ..harness import CommandArg, Failure, MemoryNode
 
 
 class FakeTransport:

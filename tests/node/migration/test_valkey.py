@@ -9,8 +9,8 @@ from clustrio.node.formats.rdb import RdbDialect
 from clustrio.node.migration.jobs import JobState, MigrationDirection
 from clustrio.node.migration.valkey import chunk_to_commands, parse_control_message
 
-from ..harness import CommandArg, DecodedReply
-from .node_pair import MigrationPair, add_migrating_keys, migrating_key, stored_items
+from ...support.memory_node import CommandArg, DecodedReply
+from ...support.migration_pair import MigrationPair, add_migrating_keys, migrating_key, stored_items
 
 
 def start_valkey_import(pair: MigrationPair) -> None:

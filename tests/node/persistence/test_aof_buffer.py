@@ -5,7 +5,7 @@ recording effects.
 from clustrio.node.formats.aof_reader import AofReader
 from clustrio.node.persistence.aof_buffer import AofBuffer
 
-from ..harness import START_MS, MemoryNode, node_without_effect_recording
+from ...support.memory_node import START_MS, MemoryNode, node_without_effect_recording
 
 
 def node_with_aof_buffer() -> tuple[MemoryNode, AofBuffer]:

@@ -9,7 +9,7 @@ from clustrio.node.persistence.aof_postponement import (
     AofWritePostponer,
 )
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 
 
 def test_aof_writes_are_postponed_only_after_slow_write_and_for_limited_time() -> None:

@@ -8,8 +8,8 @@ from clustrio.gossip.nodes_conf import decode_nodes_conf
 from clustrio.node.cluster.cluster import Cluster
 from clustrio.slots.hashing import key_slot
 
-from ..clustered import SilentBus
-from ..harness import MemoryNode
+from ...support.clustered_node import SilentBus
+from ...support.memory_node import MemoryNode
 
 MY_ID, OTHER_ID = "a" * 40, "b" * 40
 UNASSIGNED_SLOT_KEY, OWN_SLOT_KEY, FOREIGN_SLOT_KEY = b"free", b"own", b"foreign"

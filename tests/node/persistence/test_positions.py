@@ -11,7 +11,7 @@ from clustrio.node.persistence.aof_positions import (
     position_from_metadata,
 )
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 
 REPLICATION_ID = b"a" * 40
 LONG_NOTE = b"long " * 400

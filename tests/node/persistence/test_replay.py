@@ -11,7 +11,7 @@ from clustrio.node.formats.rewriting import encode_dataset_as_commands
 from clustrio.node.persistence.aof_buffer import AofBuffer
 from clustrio.node.persistence.replay import CommandReplayer, ReplayError
 
-from ..harness import START_MS, Failure, MemoryNode
+from ...support.memory_node import START_MS, Failure, MemoryNode
 
 
 def replay_commands(node: MemoryNode, *lines: str) -> CommandReplayer:

@@ -25,7 +25,12 @@ from clustrio.node.formats.rewriting import encode_dataset_as_commands
 from clustrio.node.persistence.snapshot import UNREAD_BYTES_MAX, Snapshot
 from clustrio.node.persistence.spool import MEMORY_LIMIT_BYTES, Spool
 
-from ..harness import MemoryClient, MemoryNode, decode_replies, node_without_effect_recording
+from ...support.memory_node import (
+    MemoryClient,
+    MemoryNode,
+    decode_replies,
+    node_without_effect_recording,
+)
 
 _ELEMENTS = [b"%0100d" % number for number in range(3000)]
 

@@ -7,7 +7,7 @@ import pytest
 from clustrio.node.formats.rdb import RdbLayout, RdbMetadata
 from clustrio.node.persistence.status import AofState, BackgroundSaveKind
 
-from ..harness import START_MS, Failure, MemoryNode
+from ...support.memory_node import START_MS, Failure, MemoryNode
 
 MISCONF = Failure("MISCONF Errors writing to the AOF file: No space left on device")
 

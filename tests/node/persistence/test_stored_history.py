@@ -16,22 +16,14 @@ from clustrio.node.persistence.stored_history import (
     parse_history_record,
 )
 from clustrio.slots.hashing import key_slot
-from clustrio.slots.history import OPEN_OFFSET, START_COUNT_MAX, TIPS_MAX, History, Tip
+from clustrio.slots.history import OPEN_OFFSET, History, Tip
 
-from ..clustered import node_serving_slots
+from ...support.clustered_node import node_serving_slots
+from ...support.histories import LONGEST_RECORD
 
 BRANCH_X, BRANCH_Y = "a" * 16, "b" * 16
 RECORD = HistoryRecord("c" * 40, 100, (Tip(3, 1, OPEN_OFFSET, BRANCH_X),))
 ENCODED_SET_COMMAND = encode_command((b"SET", b"key", b"value"))
-#: The longest record that is valid.
-LONGEST_RECORD = HistoryRecord(
-    "z" * 40,
-    10**18 - 1,
-    tuple(
-        Tip(OPEN_OFFSET, START_COUNT_MAX, OPEN_OFFSET - n, f"{n:016x}")
-        for n in reversed(range(TIPS_MAX))
-    ),
-)
 MALFORMED_RECORDS = [
     b"",
     b"::",

@@ -6,8 +6,8 @@ import re
 
 from clustrio.node.replication.replica import FullResync
 
-from ..harness import MemoryNode, info, take_outbox_bytes
-from .fake_replicas import attach_replica
+from ...support.fake_replicas import attach_replica
+from ...support.memory_node import MemoryNode, info, take_outbox_bytes
 
 
 def test_stream_for_syncing_replica_is_spilled_out_of_memory() -> None:

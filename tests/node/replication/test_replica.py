@@ -16,18 +16,13 @@ from clustrio.node.replication.replica import (
 )
 from clustrio.slots.history import OPEN_OFFSET, History, Tip
 
-from ...support.raw import encode_command
+from ...support.histories import OLD_REPLID, REPLID, encode_request, handshake_with_history_reply
 
-REPLID, OLD_REPLID = b"d" * 40, b"a" * 40
 #: The tip from which the primary's branch started. Pings took the stream to offset 681.
 FORK_TIP = Tip(1, 0, 607, "a" * 16)
 HISTORY_OFFER = HistoryOffer(
     REPLID, 682, HistoryRecord("c" * 40, 900, (FORK_TIP, Tip(2, 0, OPEN_OFFSET, "d" * 16)))
 )
-
-
-def encode_request(*args: str) -> bytes:
-    return encode_command([text.encode() for text in args])
 
 
 def new_handshake(
@@ -115,19 +110,6 @@ def test_replica_parses_valid_psync_replies_and_rejects_others(
             handshake.on_line(line)
     else:
         assert handshake.on_line(line) == expected
-
-
-def handshake_with_history_reply(reply: bytes, history: History | None) -> tuple[Handshake, object]:
-    """Run a cluster node's handshake up to the reply to REPLCONF history. Also return its PSYNC."""
-    me = ReplicaInfo(None, None, 7001, None, "e" * 40, history=history)
-    handshake = Handshake(me, (OLD_REPLID, 700))
-    handshake.begin()
-    sent = handshake.on_line(b"+PONG")
-    assert isinstance(sent, bytes)
-    assert sent.endswith(encode_request("REPLCONF", "history", f"{OLD_REPLID.decode()}:700"))
-    while handshake.step is not HandshakeStep.HISTORY:
-        handshake.on_line(b"+OK")
-    return handshake, handshake.on_line(reply)
 
 
 def test_replica_at_fork_point_psyncs_from_start_of_new_branch() -> None:

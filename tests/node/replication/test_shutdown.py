@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from clustrio.node.replication.primary import ConnectedReplica
 from clustrio.node.replication.shutdown import Shutdown
 
-from ..harness import MemoryClient, MemoryNode
-from .fake_replicas import attach_replica
+from ...support.fake_replicas import attach_replica
+from ...support.memory_node import MemoryClient, MemoryNode
 
 
 def primary_with_lagging_replica(**settings: str) -> tuple[MemoryNode, MemoryClient, list[int]]:

@@ -13,8 +13,14 @@ from clustrio.node.replication.psync import NO_REPLID
 from clustrio.node.replication.replica import FullResync, LinkState, PartialResync
 from clustrio.node.replication.state import Replication
 
-from ..harness import Failure, MemoryNode, info, node_without_effect_recording, take_outbox_bytes
-from .fake_replicas import attach_replica, make_synced_replica
+from ...support.fake_replicas import attach_replica, make_synced_replica
+from ...support.memory_node import (
+    Failure,
+    MemoryNode,
+    info,
+    node_without_effect_recording,
+    take_outbox_bytes,
+)
 
 
 def test_replicas_share_one_encoding_of_each_command(node: MemoryNode) -> None:

@@ -6,8 +6,8 @@ import pytest
 
 from clustrio.node.persistence.status import AofState
 
-from ..harness import MemoryNode, take_outbox_bytes
-from .fake_replicas import attach_replica
+from ...support.fake_replicas import attach_replica
+from ...support.memory_node import MemoryNode, take_outbox_bytes
 
 
 def test_wait_returns_after_enough_acks_or_timeout(node: MemoryNode) -> None:

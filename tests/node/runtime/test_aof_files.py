@@ -17,8 +17,8 @@ from clustrio.node.runtime.persistence.persistence import ServerPersistence
 from clustrio.node.runtime.system.disk import Disk
 from clustrio.node.runtime.system.log import RedisLog
 
+from ...support.memory_node import MemoryNode
 from ...support.platforms import IS_WINDOWS
-from ..harness import MemoryNode
 
 _DESCRIPTORS_MAX = 8192
 

@@ -17,9 +17,9 @@ from clustrio.node.runtime.persistence.persistence import ServerPersistence
 from clustrio.node.runtime.system.disk import Disk
 from clustrio.node.runtime.system.log import RedisLog
 
+from ...support.data_plane import SocketPairClient
+from ...support.memory_node import node_without_effect_recording
 from ...support.waiting import wait_for
-from ..harness import node_without_effect_recording
-from .test_dataplane import SocketPairClient
 from .test_held_replies import send_and_run_pass
 
 

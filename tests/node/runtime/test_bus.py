@@ -14,8 +14,8 @@ from clustrio.node.runtime.cluster.bus import Bus, BusLink
 from clustrio.node.runtime.system.log import RedisLog
 from clustrio.node.runtime.system.nodes_file import NodesFile
 
+from ...support.clustered_node import node_serving_slots
 from ...support.faulty_disk import FaultyDisk
-from ..clustered import node_serving_slots
 
 
 def test_noncritical_nodes_conf_save_is_retried_until_disk_has_space(tmp_path: Path) -> None:

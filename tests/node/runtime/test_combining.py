@@ -11,7 +11,7 @@ from clustrio.node.runtime.forwarding.combining import ScratchServer, plan_cross
 from clustrio.node.runtime.forwarding.splitting import RequestPlan
 from clustrio.slots.hashing import key_slot
 
-from ..harness import DecodedReply, MemoryNode, decode_replies
+from ...support.memory_node import DecodedReply, MemoryNode, decode_replies
 
 SETUP_COMMANDS = """\
 SADD set:1 a b c

@@ -32,9 +32,10 @@ from clustrio.tools.proxy.server import open_proxy
 
 from ...support.raw import simple
 from ...support.servers import client_of
+from ...support.tls import Certificates
+from ...support.trio_server import open_server
 from ...support.waiting import wait_for
-from .test_server import open_server
-from .test_tls import Certificates, make_client_hello
+from .test_tls import make_client_hello
 
 INJECTED_ERROR = "ZeroDivisionError: planted"
 #: The keys `a` and `b` belong to the second and the first of two nodes.

@@ -4,7 +4,6 @@ manually.
 
 import socket
 from collections.abc import Callable, Iterator
-from time import monotonic_ns
 
 import pytest
 
@@ -15,33 +14,10 @@ from clustrio.node.platforms import sockets
 from clustrio.node.resp.encoder import OK
 from clustrio.node.runtime.clients.dataplane import DataPlane
 
+from ...support.data_plane import SocketPairClient, run_pass
+from ...support.memory_node import MemoryNode, node_without_effect_recording
 from ...support.platforms import short_id
 from ...support.raw import encode_command
-from ..harness import MemoryNode, node_without_effect_recording
-
-
-class SocketPairClient:
-    """The client's end of a socket pair that a data plane serves."""
-
-    def __init__(self, plane: DataPlane) -> None:
-        ours, self.socket = sockets.open_pair()
-        self.session = plane.add(ours)
-        self.socket.setblocking(False)
-
-    def send(self, data: bytes) -> None:
-        self.socket.send(data)
-
-    def shrink_buffers(self) -> None:
-        """Limit the replies in transit. A pair of TCP sockets, as on Windows, holds megabytes."""
-        self.session.transport.socket.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, 1 << 16)
-        self.socket.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 1 << 16)
-
-    def read_available(self) -> bytes:
-        """Return the bytes that have arrived so far, without blocking."""
-        try:
-            return self.socket.recv(1 << 20)
-        except BlockingIOError:
-            return b""
 
 
 @pytest.fixture(params=[1, 3] if IS_COMPILED else [1])
@@ -59,13 +35,6 @@ def clients(plane: DataPlane) -> Iterator[list[SocketPairClient]]:
     yield clients
     for client in clients:
         client.socket.close()
-
-
-def run_pass(plane: DataPlane) -> None:
-    if plane.machine.loop.thread_io_counts:
-        plane.serve_until(monotonic_ns() + 10**9)
-    else:
-        plane.serve(plane.poller.poll(0))
 
 
 def test_replies_are_sent_only_after_all_requests_of_pass_have_run(

@@ -9,8 +9,8 @@ from pathlib import Path
 from clustrio.node.config import Config
 from clustrio.node.runtime.server import Server
 
+from ...support.trio_server import connect, running_server, send_and_receive
 from .test_replica_link import wait_until
-from .test_server import connect, running_server, send_and_receive
 
 PSYNC = b"REPLCONF capa eof capa psync2\r\nPSYNC ? -1\r\n"
 

@@ -7,7 +7,7 @@ import pytest
 
 from clustrio.node.runtime.system.garbage import YoungGenerationCollector
 
-from ..harness import MemoryNode, node_without_effect_recording
+from ...support.memory_node import MemoryNode, node_without_effect_recording
 
 
 @pytest.fixture

@@ -18,9 +18,9 @@ from clustrio.node.dispatch.registry import Flag, declared_commands, walk_specs
 from clustrio.node.resp.encoder import OK
 from clustrio.node.runtime.clients.dataplane import DataPlane
 
+from ...support.data_plane import SocketPairClient, run_pass
+from ...support.memory_node import decode_replies, node_without_effect_recording
 from ...support.raw import encode_command
-from ..harness import decode_replies, node_without_effect_recording
-from .test_dataplane import SocketPairClient, run_pass
 
 
 class FakeDurableLog:

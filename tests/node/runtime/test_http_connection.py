@@ -10,12 +10,12 @@ from clustrio.node.http.conversation import HttpError
 from clustrio.node.platforms import sockets
 from clustrio.node.replication.replica import LinkState
 from clustrio.node.runtime.clients.dataplane import DataPlane
-from clustrio.node.runtime.http.connection import HttpConnection
 
+from ...support.clustered_node import SilentBus, node_serving_slots
+from ...support.fake_replicas import attach_replica
+from ...support.http_client import FakeHttpClient
+from ...support.memory_node import MemoryNode, node_without_effect_recording
 from ...support.platforms import short_id
-from ..clustered import SilentBus, node_serving_slots
-from ..harness import MemoryNode, node_without_effect_recording
-from ..replication.fake_replicas import attach_replica
 
 _VALUE = b"v" * 500_000
 _WRONG_AUTH_HEADER = b"Authorization: Basic YW5uOm5v\r\n"  # ann:no
@@ -29,41 +29,6 @@ def _request(method: bytes = b"GET", extra_headers: bytes = b"", body: bytes = b
         length,
         body,
     )
-
-
-class FakeHttpClient:
-    """An HTTP client of a node in memory."""
-
-    def __init__(self, node: MemoryNode, refusal: HttpError | None = None) -> None:
-        self.node = node
-        self.session = node.connect().session
-        self.has_ended = False
-        self.connection = HttpConnection(
-            node.machine,
-            refusal,
-            start_task=self._refuse_tasks,
-            on_disconnect=self._on_end,
-            maybe_contexts=lambda: None,
-        )
-
-    def _refuse_tasks(self, *_: object) -> None:
-        raise AssertionError("another node was asked")
-
-    def _on_end(self, _: object) -> None:
-        self.has_ended = True
-
-    def send(self, data: bytes) -> bytes:
-        return self.connection.receive(self.session, data)
-
-    def proceed(self) -> bytes:
-        return self.connection.proceed(self.session)
-
-    def wait(self, milliseconds: int) -> bool:
-        """Advance the clock, and return whether the connection is still open."""
-        self.node.clock.monotonic_ms += milliseconds
-        self.node.advance(milliseconds)
-        self.connection.enforce_timeouts(self.session)
-        return not self.session.close_now
 
 
 @pytest.fixture

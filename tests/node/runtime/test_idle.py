@@ -13,8 +13,8 @@ from clustrio.node.platforms import sockets
 from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.clients.idle import IdleClock
 
+from ...support.memory_node import MemoryNode
 from ...support.waiting import GENEROUS_TIMEOUT_S
-from ..harness import MemoryNode
 
 
 class TaskStepCounter(trio.abc.Instrument):

@@ -9,7 +9,7 @@ import trio.testing
 from clustrio.node.runtime.cluster.key_transfer import KeySender, _Connection
 from clustrio.slots.address import Address
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 
 
 async def test_migrate_connection_cache_can_be_cleared_while_connection_closes(

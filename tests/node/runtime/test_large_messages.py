@@ -13,9 +13,10 @@ from clustrio.node.platforms.polling import READABLE
 from clustrio.node.resp.encoder import OK, bulk
 from clustrio.node.runtime.clients.dataplane import DataPlane
 
+from ...support.data_plane import SocketPairClient
+from ...support.memory_node import CommandArg, as_bytes, node_without_effect_recording
 from ...support.raw import encode_command
-from ..harness import CommandArg, as_bytes, node_without_effect_recording
-from .test_dataplane import SocketPairClient, make_ping_busy
+from .test_dataplane import make_ping_busy
 from .test_held_replies import FakeDurableLog
 
 #: Large enough to be sent early, but small enough for a socket buffer.

@@ -17,11 +17,11 @@ from clustrio.node.runtime.live_settings import (
 )
 from clustrio.node.runtime.server import Server
 
+from ...support.clustered_node import node_serving_slots
+from ...support.memory_node import MemoryNode
 from ...support.platforms import IS_LINUX
 from ...support.raw import encode_command
-from ..clustered import node_serving_slots
-from ..harness import MemoryNode
-from .test_server import connect, running_server, send_and_receive
+from ...support.trio_server import config_set, connect, running_server, send_and_receive
 
 
 def free_port() -> int:
@@ -29,13 +29,6 @@ def free_port() -> int:
     with socket.socket() as finder:
         finder.bind(("127.0.0.1", 0))
         return int(finder.getsockname()[1])
-
-
-async def config_set(stream: trio.SocketStream, *args: str) -> bytes:
-    request = encode_command([b"CONFIG", b"SET", *(arg.encode() for arg in args)])
-    await stream.send_all(request)
-    with trio.fail_after(120):
-        return bytes(await stream.receive_some())
 
 
 async def is_serving_on(port: int) -> bool:
@@ -200,7 +193,7 @@ async def test_output_bytes_stat_includes_reply_sent_in_several_writes(tmp_path:
 
 
 def test_config_file_is_none_if_server_started_without_one(tmp_path: Path) -> None:
-    from .test_server import make_server
+    from ...support.trio_server import make_server
 
     server: Server = make_server(tmp_path)
     assert server.machine.process.config_file is None

@@ -10,8 +10,8 @@ from clustrio.node.runtime.persistence.file_loader import LoadError, load_aof, l
 from clustrio.node.runtime.persistence.snapshots import save_snapshot
 from clustrio.node.runtime.system.disk import Disk
 
+from ...support.memory_node import MemoryNode
 from ...support.raw import encode_command
-from ..harness import MemoryNode
 
 
 def encode_commands(text: str) -> bytes:

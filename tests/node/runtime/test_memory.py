@@ -8,7 +8,7 @@ import pytest
 
 from clustrio.node.platforms.process import cgroup_memory_limit_under
 from clustrio.tools.common.wire import LocalConnection
-from clustrio.tools.dev.bench.limit.trial import MB, anonymous_memory_bytes
+from clustrio.tools.dev.workloads.memory.trial import MB, anonymous_memory_bytes
 
 from ...support.servers import start_clustrio
 from ...support.waiting import wait_for

@@ -11,8 +11,8 @@ import psutil
 import pytest
 
 from clustrio.node.core import IS_COMPILED
-from clustrio.tools.dev.bench.limit import loads
-from clustrio.tools.dev.bench.limit.trial import MB, BenchmarkScale, TrialServer
+from clustrio.tools.dev.workloads.memory import loads
+from clustrio.tools.dev.workloads.memory.trial import MB, BenchmarkScale, TrialServer
 from clustrio.tools.local.server_process import CLUSTRIO
 
 from ...support.platforms import IS_LINUX

@@ -19,9 +19,9 @@ from clustrio.node.replication.replica import LinkError
 from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.replication.primary_stream import DirectStreamReader, StreamApplier
 
+from ...support.fake_replicas import make_synced_replica
+from ...support.memory_node import MemoryNode
 from ...support.raw import encode_command
-from ..harness import MemoryNode
-from ..replication.fake_replicas import make_synced_replica
 
 
 class ReplicaWithLink:

@@ -5,7 +5,7 @@ import pytest
 from clustrio.node.platforms import process
 from clustrio.node.runtime.system.process_title import format_title, keep_title_updated
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 
 
 @pytest.mark.parametrize(

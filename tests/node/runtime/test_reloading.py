@@ -16,7 +16,7 @@ from clustrio.node.runtime.system.certificates import TlsFiles
 from clustrio.node.runtime.system.credential_files import WatchedSecrets, load_credential_files
 from clustrio.node.runtime.system.reloading import CredentialReloader
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 
 OLD_SECRET, NEW_SECRET = "the-secret-of-yesterday", "the-secret-of-today"
 ADMIN_ACL_LINE = "user default on >admin ~* &* +@all\n"

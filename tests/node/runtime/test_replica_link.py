@@ -22,9 +22,9 @@ from clustrio.node.runtime.server import Server
 from clustrio.node.runtime.system.disk import Disk
 
 from ...support.faulty_disk import FaultyDisk
+from ...support.memory_node import MemoryNode
 from ...support.platforms import IS_LINUX
-from ..harness import MemoryNode
-from .test_server import connect, running_server, send_and_receive
+from ...support.trio_server import connect, running_server, send_and_receive
 
 KEY_COUNT = 2_000
 REPLICATION_ID = b"e" * 40

@@ -1,84 +1,22 @@
 """Tests of a server on real sockets: a Unix socket in a temporary directory, or a free TCP port."""
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
 import trio
 import trio.testing
 
-from clustrio.node.config import Config
-from clustrio.node.platforms import clocks, sockets
-from clustrio.node.runtime.server import Server, sleep_until_tick
+from clustrio.node.platforms import clocks
+from clustrio.node.runtime.server import sleep_until_tick
 from clustrio.node.runtime.system.clock import SystemClock
-from clustrio.node.runtime.system.disk import Disk
-from clustrio.node.runtime.system.log import RedisLog
 
 from ...support.platforms import IS_LINUX
-
-#: The ports that replace Unix sockets. Windows has none, and `tmp_path` is too long on macOS.
-_ports: dict[Path, int] = {}
-
-
-def open_server(config: Config, log: RedisLog, tmp_path: Path, disk: Disk | None = None) -> Server:
-    """Return a listening server that `connect` can reach, regardless of its `port`."""
-    if IS_LINUX:
-        config.load(f"unixsocket {tmp_path / 's'}\nunixsocketperm 700")
-    server = Server(config, log, disk=disk)
-    if not IS_LINUX:
-        server.listeners.append(sockets.listen_tcp("127.0.0.1", 0, 128))
-        _ports[tmp_path] = server.listeners[0].getsockname()[1]
-    server.open_listeners()
-    return server
-
-
-def make_server(tmp_path: Path, *lines: str, disk: Disk | None = None) -> Server:
-    config = Config()
-    config.load("\n".join(("port 0\nsave ''", *lines)))
-    return open_server(config, RedisLog(str(tmp_path / "log")), tmp_path, disk)
-
-
-@asynccontextmanager
-async def running_server(
-    tmp_path: Path, *lines: str, disk: Disk | None = None
-) -> AsyncIterator[Server]:
-    server = make_server(tmp_path, *lines, disk=disk)
-    failure = None
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(server.run)
-        try:
-            yield server
-        except Exception as error:
-            # A cancelled server leaks its sockets, and their ResourceWarning fails a later test.
-            failure = error
-        server.request_stop()
-    if failure is not None:
-        raise failure
-
-
-async def send_and_receive(stream: trio.SocketStream, data: bytes, length: int) -> bytes:
-    if data:
-        await stream.send_all(data)
-    reply = b""
-    with trio.fail_after(120):
-        while len(reply) < length:
-            chunk = await stream.receive_some()
-            if not chunk:
-                break
-            reply += chunk
-    return reply
+from ...support.trio_server import connect, running_server, send_and_receive
 
 
 async def send_forever(stream: trio.SocketStream, data: bytes) -> None:
     while True:
         await stream.send_all(data)
-
-
-async def connect(tmp_path: Path) -> trio.SocketStream:
-    if not IS_LINUX:
-        return await sockets.connect("127.0.0.1", _ports[tmp_path])
-    return await trio.open_unix_socket(str(tmp_path / "s"))
 
 
 def test_new_system_clock_starts_at_current_monotonic_time() -> None:

@@ -17,8 +17,8 @@ from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.cluster import slot_link
 from clustrio.node.runtime.cluster.slot_link import LinkLostError, SlotLink, SlotLinkError
 
+from ...support.memory_node import MemoryNode
 from ...support.platforms import is_readable
-from ..harness import MemoryNode
 
 Chunk = list[bytes]
 

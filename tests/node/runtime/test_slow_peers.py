@@ -11,9 +11,9 @@ from clustrio.node.runtime.clients.dataplane import DataPlane
 from clustrio.node.runtime.cluster.slot_link import REPLY_TIMEOUT_S, LinkLostError, SlotLink
 from clustrio.tools.common.wire import RespConnection
 
-from ..harness import MemoryNode
-from .test_dataplane import SocketPairClient
-from .test_server import connect, running_server, send_and_receive
+from ...support.data_plane import SocketPairClient
+from ...support.memory_node import MemoryNode
+from ...support.trio_server import connect, running_server, send_and_receive
 from .test_slot_link import make_export_job
 
 READ_BYTES = 64 * 1024

@@ -10,7 +10,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from .test_server import connect, running_server, send_and_receive
+from ...support.trio_server import connect, running_server, send_and_receive
 
 #: The names of all temporary files that a node writes.
 TEMP_FILE_TEMPLATES = (

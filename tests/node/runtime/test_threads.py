@@ -14,8 +14,8 @@ from clustrio.node.dispatch.session import Session
 from clustrio.node.resp.encoder import OK
 from clustrio.node.runtime.clients.dataplane import DataPlane
 
+from ...support.memory_node import node_without_effect_recording
 from ...support.raw import encode_command
-from ..harness import node_without_effect_recording
 
 _CLIENT_COUNT = 20
 _ROUNDS = 500

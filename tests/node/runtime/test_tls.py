@@ -7,15 +7,14 @@ import datetime
 import shutil
 import socket
 import ssl
-from collections.abc import AsyncIterator, Callable, Iterator
-from contextlib import AsyncExitStack, asynccontextmanager
+from collections.abc import Iterator
+from contextlib import AsyncExitStack
 from pathlib import Path
 
 import pytest
 import redis
 import trio
 import trio.testing
-import trustme
 
 from clustrio.node.config import Config
 from clustrio.node.config.syntax import ConfigError
@@ -27,46 +26,11 @@ from clustrio.node.runtime.system.log import RedisLog
 from clustrio.node.runtime.system.tls import TlsSetupError, make_contexts
 from clustrio.tools.local.ports import reserve_port
 
-from . import test_server
+from ...support import trio_server
+from ...support.tls import Certificates, connect, running_tls_server
+from ...support.trio_server import send_and_receive, wait_until
 
 pytestmark = pytest.mark.slow
-
-Stream = trio.SSLStream[trio.SocketStream]
-
-
-class Certificates:
-    """A certificate authority and the certificate files that it has issued."""
-
-    def __init__(self, directory: Path) -> None:
-        self.directory = directory
-        self.authority = trustme.CA()
-        self.ca = directory / "ca.pem"
-        self.authority.cert_pem.write_to_path(self.ca)
-        self.server = self.issue("server")
-        self.client = self.issue("client")
-
-    def issue(self, name: str, expires: datetime.datetime | None = None) -> Path:
-        """Issue a certificate, and return the path of a file that contains it and its key."""
-        path = self.directory / f"{name}.pem"
-        certificate = self.authority.issue_cert("127.0.0.1", "localhost", not_after=expires)
-        certificate.private_key_and_cert_chain_pem.write_to_path(path)
-        return path
-
-    def lines(self) -> list[str]:
-        """Return the TLS configuration directives for a server."""
-        return [
-            f"tls-cert-file {self.server}",
-            f"tls-key-file {self.server}",
-            f"tls-ca-cert-file {self.ca}",
-        ]
-
-    def client_context(self, identity: Path | None = None) -> ssl.SSLContext:
-        """Return a client's SSL context. Without `identity`, the client presents no certificate."""
-        context = ssl.create_default_context(cafile=str(self.ca))
-        context.check_hostname = False
-        if identity is not None:
-            context.load_cert_chain(identity)
-        return context
 
 
 @pytest.fixture(scope="module")
@@ -87,62 +51,12 @@ def make_tls_config(certificates: Certificates, *lines: str) -> Config:
     return config
 
 
-@asynccontextmanager
-async def running_tls_server(
-    tmp_path: Path, certificates: Certificates, port: int, *lines: str
-) -> AsyncIterator[Server]:
-    config = Config()
-    own = (f"port 0\nbind 127.0.0.1\ntls-port {port}\nsave ''",)
-    config.load("\n".join((*own, *certificates.lines(), *lines)))
-    server = test_server.open_server(
-        config, RedisLog(str(tmp_path / "log"), level="verbose"), tmp_path
-    )
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(server.run)
-        yield server
-        server.request_stop()
-
-
-async def connect(port: int, context: ssl.SSLContext) -> Stream:
-    """Connect and complete the handshake. With TLS 1.3, the server may still reject the client
-    afterward.
-    """
-    transport = await trio.open_tcp_stream("127.0.0.1", port)
-    stream = trio.SSLStream(transport, context, https_compatible=True)
-    try:
-        await stream.do_handshake()
-    except trio.BrokenResourceError:
-        await transport.aclose()
-        raise
-    return stream
-
-
-async def send_and_receive(stream: trio.abc.Stream, data: bytes, length: int) -> bytes:
-    """Send `data`, then read until `length` bytes have arrived or the stream ends."""
-    reply = bytearray()
-    with trio.fail_after(120):
-        if data:
-            await stream.send_all(data)
-        while len(reply) < length and (chunk := await stream.receive_some()):
-            reply += chunk
-    return bytes(reply)
-
-
 async def can_ping(port: int, context: ssl.SSLContext) -> bool:
     try:
         async with await connect(port, context) as stream:
             return await send_and_receive(stream, b"PING\r\n", 7) == b"+PONG\r\n"
     except (trio.BrokenResourceError, OSError):
         return False
-
-
-async def wait_until(condition: Callable[[], bool]) -> None:
-    """Poll until `condition` returns true."""
-    with trio.fail_after(120):
-        while True:
-            if condition():
-                return
-            await trio.sleep(0.01)
 
 
 def make_client_hello(context: ssl.SSLContext) -> bytes:
@@ -169,7 +83,7 @@ async def test_server_serves_tls_and_plaintext_clients(
                 await send_and_receive(stream, b"SET k v\r\nGET k\r\n", 12) == b"+OK\r\n$1\r\nv\r\n"
             )
             assert await send_and_receive(stream, b"QUIT\r\nPING\r\n", 100) == b"+OK\r\n"
-        async with await test_server.connect(tmp_path) as plain:
+        async with await trio_server.connect(tmp_path) as plain:
             assert await send_and_receive(plain, b"GET k\r\n", 7) == b"$1\r\nv\r\n"
         assert len(server.tls.handshakes) == 0
 

@@ -12,7 +12,7 @@ from clustrio.node.runtime.cluster.slot_link import CONNECTION_LOST_MESSAGE, Lin
 from clustrio.node.runtime.cluster.valkey_transfer import ValkeyTransfer
 from clustrio.node.runtime.system.clock import update_clock
 
-from ..migration.node_pair import MigrationPair, add_migrating_keys, migrating_key
+from ...support.migration_pair import MigrationPair, add_migrating_keys, migrating_key
 
 
 class LinkLostAtGrant:

@@ -9,7 +9,7 @@ import pytest
 from clustrio.node.data.effects import PropagationTarget
 from clustrio.node.data.propagation import CommandStream
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 
 _ELEMENT_TYPES_SCRIPT = (
     "local out = {} for i, x in ipairs(redis.call(unpack(ARGV))) do "

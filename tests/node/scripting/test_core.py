@@ -8,7 +8,7 @@ from clustrio.node.core import IS_COMPILED
 from clustrio.node.persistence.aof_buffer import AofBuffer
 from clustrio.node.scripting.scripts import ScriptCache
 
-from ..harness import MemoryNode, node_without_effect_recording
+from ...support.memory_node import MemoryNode, node_without_effect_recording
 
 _GET_SCRIPT = "return redis.call('GET', KEYS[1])"
 

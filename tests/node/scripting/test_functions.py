@@ -24,9 +24,9 @@ from clustrio.node.scripting.functions import Library
 from clustrio.node.scripting.shebang import split_args
 
 from ...support.engines import REDIS_8_8
+from ...support.memory_node import DecodedReply, MemoryNode
 from ...support.raw import RawClient
 from ...support.servers import ServerProcess, client_of, start_clustrio
-from ..harness import DecodedReply, MemoryNode
 
 _OOM_ERROR: Final = "OOM command not allowed when used memory > 'maxmemory'."
 _READONLY_ERROR: Final = "READONLY You can't write against a read only replica."

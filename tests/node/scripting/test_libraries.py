@@ -10,7 +10,7 @@ import pytest
 
 from clustrio.node.dispatch.context import NodeContext
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 
 
 @pytest.fixture(scope="module")

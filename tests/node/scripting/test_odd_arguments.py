@@ -7,7 +7,7 @@ import gc
 
 import pytest
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 
 #: Lists every reachable value with its address. Two such lists differ if the sandbox was modified.
 _LIST_REACHABLE_SCRIPT = """

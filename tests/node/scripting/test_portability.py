@@ -5,7 +5,7 @@ import pytest
 from clustrio.node.scripting import interpreter
 from clustrio.node.scripting.sources import lua_source
 
-from ..harness import MemoryNode
+from ...support.memory_node import MemoryNode
 
 _ALL_FORMATS_SCRIPT = """
 local lines = {}

@@ -5,7 +5,7 @@ import pytest
 from clustrio.node.scripting.calls import ScriptCalls
 from clustrio.node.scripting.scripts import ScriptCache
 
-from ..harness import MemoryNode, node_without_effect_recording
+from ...support.memory_node import MemoryNode, node_without_effect_recording
 
 _EXPECTED_ERRORS = {
     "return redis.call('nope')": "Unknown Redis command called from script",

@@ -7,7 +7,7 @@ import pytest
 
 from clustrio.node.scripting.scripts import EVAL_SCRIPTS_MAX
 
-from ..harness import Failure, MemoryNode
+from ...support.memory_node import Failure, MemoryNode
 
 
 def _sha(script: str) -> str:

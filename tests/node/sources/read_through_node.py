@@ -2,7 +2,13 @@
 
 from collections.abc import Sequence
 
-from ..harness import CommandArg, DecodedReply, MemoryClient, MemoryNode, decode_replies
+from ...support.memory_node import (
+    CommandArg,
+    DecodedReply,
+    MemoryClient,
+    MemoryNode,
+    decode_replies,
+)
 
 
 class ReadThroughNode:

@@ -13,7 +13,7 @@ from attrs import define, field
 from clustrio.node.features.leases import Leases
 from clustrio.slots.hashing import key_slot
 
-from ..harness import DecodedReply, Failure, MemoryClient, MemoryNode
+from ...support.memory_node import DecodedReply, Failure, MemoryClient, MemoryNode
 from .read_through_node import ReadThroughNode
 
 KEYS = ("user:a", "user:b", "user:c")

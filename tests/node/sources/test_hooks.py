@@ -5,7 +5,7 @@ import pytest
 from clustrio.node.core import IS_COMPILED
 from clustrio.node.dispatch.registry import Trait
 
-from ..harness import DecodedReply, MemoryNode
+from ...support.memory_node import DecodedReply, MemoryNode
 from .read_through_node import ReadThroughNode
 
 #: LEASE and SOURCE implement the loading, and rate limiter state doesn't come from a database.

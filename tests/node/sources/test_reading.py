@@ -8,9 +8,9 @@ from clustrio.node.sources.loads import SourceLoads
 from clustrio.node.sources.reading import ReadThrough
 from clustrio.slots.hashing import key_slot
 
-from ..clustered import node_serving_slots
-from ..harness import CommandArg, Failure, MemoryNode
-from ..runtime.test_http_connection import FakeHttpClient as HttpClient
+from ...support.clustered_node import node_serving_slots
+from ...support.http_client import FakeHttpClient as HttpClient
+from ...support.memory_node import CommandArg, Failure, MemoryNode
 from .read_through_node import ReadThroughNode
 
 STILL_LOADING_ERROR = Failure("TRYAGAIN the value is still being loaded")

@@ -9,7 +9,12 @@ from clustrio.node.dispatch.session import ClientKind
 from clustrio.node.sources.write_behind import WriteBehindQueue, _queue_keys_by_slot
 from clustrio.slots.hashing import key_slot
 
-from ..harness import CommandArg, MemoryClient, MemoryNode, node_without_effect_recording
+from ...support.memory_node import (
+    CommandArg,
+    MemoryClient,
+    MemoryNode,
+    node_without_effect_recording,
+)
 from .read_through_node import ReadThroughNode
 
 

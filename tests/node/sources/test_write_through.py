@@ -4,7 +4,7 @@ from typing import Any
 
 import pytest
 
-from ..harness import CommandArg, MemoryNode
+from ...support.memory_node import CommandArg, MemoryNode
 from .read_through_node import ReadThroughNode
 
 

@@ -13,7 +13,7 @@ from collections.abc import Iterator
 import hiredis
 import pytest
 
-from ..config.oracle import running_reference_redis
+from ...support.reference_redis import running_reference_redis
 
 Reply = object
 

@@ -10,115 +10,13 @@ import json
 import subprocess
 import sys
 import tempfile
-import threading
-import time
-from collections.abc import Callable, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
-from typing import Any, Final
+from collections.abc import Sequence
+from typing import Any
 
-from attrs import frozen
-
-from ....slots.hashing import key_slot
 from ...local.cluster import LocalCluster
 from ...local.internal_options import NO_RELAY
+from ..workloads.backup import backup_and_restore, fill_cluster
 from .report import render_table
-
-#: Keys of the first and the last of several shards, outside the slots that move.
-FIRST_COUNTER_KEY, SECOND_COUNTER_KEY = "b", "a"
-_MIGRATING_SLOTS: Final = "0-19"
-_PIPELINE_DEPTH: Final = 1000
-
-#: Runs `clustrio cluster ...`, and returns its JSON document.
-AdminRunner = Callable[..., dict[str, Any]]
-
-
-@frozen
-class BackupResult:
-    """The result of one backup, as observed in the restored cluster."""
-
-    missing_keys: int
-    first: int
-    second: int
-    pauses_ms: list[int]
-    #: The client's longest wait for a reply during the backup.
-    longest_write_ms: int
-
-
-def fill_cluster(cluster: LocalCluster, keys: int) -> None:
-    for node in cluster.nodes[: cluster.primaries]:
-        slots = node.myself().slots
-        names = [name for name in map(b"key:%d".__mod__, range(keys)) if key_slot(name) in slots]
-        with closing(node.connect()) as caller:
-            for start in range(0, len(names), _PIPELINE_DEPTH):
-                batch = [("SET", name, name * 8) for name in names[start : start + _PIPELINE_DEPTH]]
-                caller.send(*batch)
-                for _ in batch:
-                    caller.read()
-
-
-def backup_and_restore(
-    cluster: LocalCluster,
-    other: LocalCluster,
-    keys: int,
-    admin: AdminRunner,
-    location: str,
-    migration_method: str,
-) -> BackupResult:
-    """Back up `cluster` and restore it into `other`.
-
-    If `migration_method` is empty, no slots move.
-    """
-    first, second = cluster.primary_of(FIRST_COUNTER_KEY), cluster.primary_of(SECOND_COUNTER_KEY)
-    assert first is not second
-    should_stop, has_started = threading.Event(), threading.Event()
-
-    def move() -> None:
-        for target in (second, first) if migration_method else ():
-            args = (
-                "--to",
-                target.address,
-                "--slot-ranges",
-                _MIGRATING_SLOTS,
-                "--method",
-                migration_method,
-                "--yes",
-            )
-            admin("reshard", first.address, *args)
-
-    def count() -> float:
-        longest_s = 0.0
-        with closing(first.connect()) as one, closing(second.connect()) as two:
-            while not should_stop.is_set():
-                for caller, key in ((one, FIRST_COUNTER_KEY), (two, SECOND_COUNTER_KEY)):
-                    started_s = time.monotonic()
-                    caller.call("INCR", key)
-                    longest_s = max(longest_s, time.monotonic() - started_s)
-                has_started.set()
-        return longest_s
-
-    with ThreadPoolExecutor(2) as pool:
-        counting, moving = pool.submit(count), pool.submit(move)
-        try:
-            while not (counting.done() or has_started.is_set()) or (
-                first.serves(0) and not moving.done()
-            ):
-                time.sleep(0.01)
-            saved = admin("backup", first.address, location)
-        finally:
-            should_stop.set()
-        moving.result()
-    for node in other.nodes:
-        node.call("FLUSHALL")
-    admin("restore", other.nodes[0].address, location, "--yes")
-    one, two = (
-        int(other.primary_of(key).text("GET", key))
-        for key in (FIRST_COUNTER_KEY, SECOND_COUNTER_KEY)
-    )
-    found = sum(node.integer("DBSIZE") for node in other.nodes)
-    return BackupResult(
-        keys + 2 - found, one, two, saved["pauses_ms"], round(counting.result() * 1000)
-    )
 
 
 def _run_cluster_command(*args: str) -> dict[str, Any]:

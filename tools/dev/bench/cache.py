@@ -7,10 +7,9 @@ depend on the machine, but the counts don't. `--quick` reports the counts within
 import argparse
 import contextlib
 import json
-import subprocess
 import sys
 import time
-from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from functools import partial
 from importlib.util import find_spec
 from typing import Any, Final
@@ -24,20 +23,18 @@ from ...cache.cache import Cache
 from ...cache.entries import ABSENT, Absent
 from ...common.wire import LocalConnection
 from ...local.server_process import CLUSTRIO, ServerProcess
+from ..workloads.cache_clients import LOAD_DURATION_S, ClientProcess, running_client_processes
+from ..workloads.cache_libraries import LIBRARIES, AsyncGetter, Library
+from ..workloads.cache_races import count_stale_reads
 from .cache_faults import (
-    count_stale_reads,
     hot_key_busy_ms,
     local_copy_staleness_ms,
     measure_fencing,
     measure_lost_writes,
     staleness_after_hang_s,
 )
-from .cache_libraries import LIBRARIES, AsyncGetter, Library, find_library
 from .cache_locks import measure_lock_handover
 
-_LOAD_DURATION_S: Final = 0.2
-#: Some libraries wait even longer than this for a dead process.
-_TIMEOUT_S: Final = 60.0
 _CLUSTRIO_ONLY_LABEL: Final = "Clustrio alone"
 
 
@@ -59,105 +56,6 @@ class BenchmarkSize:
 
 FULL_SIZE: Final = BenchmarkSize(10_000, 4, 60.0, 1_000_000, 1_000, 100_000, 1_000, 50)
 QUICK_SIZE: Final = BenchmarkSize(400, 2, 2.0, 2_000, 50, 2_000, 3, 5)
-
-
-# --- client processes -----------------------------------------------------------------------------
-
-
-def _run_clients(name: str, url: str, key: str, clients: int, *, hangs: bool) -> None:
-    """Request one value from many clients, and print their waits (ms) and the load count."""
-    library = find_library(name)
-    waits: list[float] = []
-    loads = 0
-
-    async def load(key: str) -> str:
-        nonlocal loads
-        loads += 1
-        if hangs:
-            print("loading", flush=True)
-            await anyio.sleep_forever()
-        await anyio.sleep(_LOAD_DURATION_S)
-        return f"the value of {key}"
-
-    async def run(value: AsyncGetter) -> None:
-        nonlocal loads
-
-        async def ask_all(key: str, start: Callable[[], Awaitable[object]]) -> None:
-            go = anyio.Event()
-
-            async def ask() -> None:
-                await go.wait()
-                started_at = time.perf_counter()
-                if await value(key) == f"the value of {key}":
-                    waits.append(1000 * (time.perf_counter() - started_at))
-
-            with anyio.move_on_after(_TIMEOUT_S):
-                async with anyio.create_task_group() as tasks:
-                    for _ in range(clients):
-                        tasks.start_soon(ask)
-                    await start()
-                    go.set()
-
-        if not hangs:
-            # Open the connections first. In some libraries, that takes longer than everything else.
-            await ask_all("first", anyio.lowlevel.checkpoint)
-            waits.clear()
-            loads = 0
-        print("ready", flush=True)
-        await ask_all(key, partial(anyio.to_thread.run_sync, sys.stdin.readline))
-
-    anyio.run(partial(library.use, url, load, 3600, run), backend=library.backend)
-    print(json.dumps([waits, loads]), flush=True)
-
-
-class ClientProcess:
-    """A handle to a child process that runs many clients."""
-
-    def __init__(
-        self, library: Library, url: str, key: str, clients: int, *, hangs: bool = False
-    ) -> None:
-        """If `hangs` is true, the loader never returns."""
-        args = ["--crowd", library.name, url, key, str(clients), "hangs" if hangs else ""]
-        self.process = subprocess.Popen(
-            [sys.executable, "-m", "clustrio.tools.dev.bench.cache", *args],
-            stdin=subprocess.PIPE,
-            stdout=subprocess.PIPE,
-            text=True,
-        )
-
-    def line(self) -> str:
-        """Return the next line of the process's output."""
-        assert self.process.stdout is not None
-        return self.process.stdout.readline().strip()
-
-    def start_requests(self) -> None:
-        """Signal the clients to send their requests."""
-        assert self.process.stdin is not None
-        self.process.stdin.write("go\n")
-        self.process.stdin.flush()
-
-    def read_result(self) -> tuple[list[float], int]:
-        """Return each client's wait in milliseconds, and the number of loads."""
-        waits, loads = json.loads(self.line())
-        return waits, loads
-
-    def kill(self) -> None:
-        """Kill the process and wait for it to exit."""
-        self.process.kill()
-        self.process.communicate()
-
-
-@contextlib.contextmanager
-def running_client_processes(*processes: ClientProcess) -> Iterator[Sequence[ClientProcess]]:
-    """Wait until all processes are ready, and kill them when the block exits."""
-    try:
-        for process in processes:
-            if process.line() != "ready":
-                raise RuntimeError("a client process failed; see the output above")
-        yield processes
-    finally:
-        for process in processes:
-            process.kill()
 
 
 # --- measurements ---------------------------------------------------------------------------------
@@ -194,7 +92,7 @@ def takeover(library: Library) -> Mapping[str, float]:
             killed_at = time.perf_counter()
             loader.process.kill()
             others.line()
-            return {"takeover, ms": 1000 * (time.perf_counter() - killed_at - _LOAD_DURATION_S)}
+            return {"takeover, ms": 1000 * (time.perf_counter() - killed_at - LOAD_DURATION_S)}
 
 
 def measure_invalidation_race(library: Library) -> Mapping[str, float]:
@@ -372,12 +270,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--only", metavar="TEXT", default="", help="only run libraries whose name contains this"
     )
     parser.add_argument("--json", action="store_true", help="print the results as JSON")
-    parser.add_argument("--crowd", nargs=5, help=argparse.SUPPRESS)
     options = parser.parse_args(arguments)
-    if options.crowd:
-        name, url, key, clients, hangs = options.crowd
-        _run_clients(name, url, key, int(clients), hangs=bool(hangs))
-        return 0
     size = QUICK_SIZE if options.quick else FULL_SIZE
     results: dict[str, Any] = {}
     for library in LIBRARIES:

@@ -5,11 +5,10 @@ sets the size of the measurement.
 """
 
 import os
-import random
 import re
 import signal
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from contextlib import AsyncExitStack
 from typing import Final
 
@@ -23,65 +22,9 @@ from ...cache.function import Cached
 from ...local.cluster import LocalCluster
 from ...local.node import Node
 
-_KEY_COUNT: Final = 5
 _PROCESS_COUNT: Final = 100
 #: The interval at which each client reads a hot key ten times, and at which its node is polled.
 _POLL_INTERVAL_S: Final = 0.01
-
-
-async def count_stale_reads(
-    caches: Sequence[Cache], name: str, reads: int, readers: int = 20
-) -> int:
-    """Count the reads that return a value that was invalidated before they started.
-
-    Other tasks continuously load and invalidate the same few keys. Each cache represents a process.
-    """
-    rng = random.Random(name)
-    rows, deleted = [0] * _KEY_COUNT, [0] * _KEY_COUNT
-    old = 0
-
-    async def load(key: int) -> int:
-        found = rows[key]
-        for _ in range(rng.randrange(40)):
-            await anyio.lowlevel.checkpoint()
-        return found
-
-    # Whether values are fresh or stale, and refreshed early or late, must not matter.
-    functions = [
-        cache.of(
-            f"race:{name}:{{key}}",
-            ttl=ttl,
-            stale="1m",
-            soft_timeout=0,
-            hard_timeout="1h",
-            early_refresh=1e3,
-        )(load)
-        for cache in caches
-        for ttl in (0, "1m")
-    ]
-
-    async def read(count: int) -> None:
-        nonlocal old
-        for _ in range(count):
-            key = rng.randrange(_KEY_COUNT)
-            known = deleted[key]
-            old += await rng.choice(functions)(key) < known
-
-    async def write() -> None:
-        while True:
-            key = rng.randrange(_KEY_COUNT)
-            rows[key] += 1
-            written = rows[key]
-            await rng.choice(functions).invalidate(key)
-            deleted[key] = max(deleted[key], written)
-
-    async with anyio.create_task_group() as writers:
-        writers.start_soon(write)
-        async with anyio.create_task_group() as tasks:
-            for number in range(readers):
-                tasks.start_soon(read, len(range(number, reads, readers)))
-        writers.cancel_scope.cancel()
-    return old
 
 
 async def _wait_for_local_copy(function: Cached[[int], int]) -> None:

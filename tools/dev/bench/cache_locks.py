@@ -19,7 +19,7 @@ import anyio
 
 from ...common.wire import LocalConnection
 from ...local.server_process import ServerProcess
-from .cache_libraries import Library, find_library
+from ..workloads.cache_libraries import Library, find_library
 
 #: Longer than any library's retry interval, so that the other process is waiting at the release.
 _HOLD_S: Final = 0.2

@@ -23,15 +23,8 @@ from typing import Final
 from ...local.cluster import LocalCluster
 from ...local.errors import LocalServerError
 from ...local.node import Node
-from .harness import (
-    DEFAULT_NODE_TIMEOUT_MS,
-    OutageTimer,
-    accepts_writes,
-    key_served_by,
-    new_parser,
-    production_cluster,
-    run_benchmark,
-)
+from ..workloads.production import DEFAULT_NODE_TIMEOUT_MS, production_cluster
+from .harness import OutageTimer, accepts_writes, key_served_by, new_parser, run_benchmark
 from .measure import resolve_server_commands
 from .report import print_progress, render_table
 

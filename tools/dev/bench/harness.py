@@ -2,37 +2,13 @@
 
 import argparse
 import time
-from collections.abc import Callable, Mapping, Sequence
-from typing import Final
+from collections.abc import Callable
 
 from ....slots.hashing import hash_tag_for_slot
 from ...common.wire import CallError
-from ...local.cluster import LocalCluster
 from ...local.errors import LocalServerError
-from ...local.internal_options import InternalOptions
 from ...local.node import Node
 from .report import print_progress
-
-#: The default `cluster-node-timeout` of Redis, Valkey and Clustrio.
-DEFAULT_NODE_TIMEOUT_MS: Final = 15_000
-
-
-def production_cluster(
-    options: Mapping[str, str],
-    *,
-    server: Sequence[str] | None = None,
-    timeout_ms: int = DEFAULT_NODE_TIMEOUT_MS,
-    extra_options: Callable[[Node], Mapping[str, str]] = lambda _: {},
-) -> LocalCluster:
-    """Return an unstarted cluster of six processes, without relays or settings for tests."""
-    return LocalCluster(
-        mode="processes",
-        server=server,
-        node_timeout_ms=timeout_ms,
-        options=options,
-        extra_options=extra_options,
-        _internal=InternalOptions(relayed=False, uses_test_presets=False),
-    )
 
 
 def key_served_by(node: Node) -> str:

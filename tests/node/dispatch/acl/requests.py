@@ -14,8 +14,8 @@ from attrs import evolve
 from clustrio.node.dispatch.argument_syntax import Argument, ArgumentType, parse_arguments
 from clustrio.node.dispatch.registry import CommandSpec
 
-from ....differential.requests import ArgumentGenerator, draw_arguments
-from ...harness import MemoryClient
+from ....support.generation.requests import ArgumentGenerator, draw_arguments
+from ....support.memory_node import MemoryClient
 
 KEY_TYPES: Final = ("string", "log", "list", "set", "zset", "hash", "stream")
 #: Candidate values by argument name. All other arguments get their values from `_VALUES_BY_TYPE`.

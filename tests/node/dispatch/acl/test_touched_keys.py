@@ -18,8 +18,8 @@ from clustrio.node.data.database import Database
 from clustrio.node.dispatch.acl.access import WRITE, key_accesses
 from clustrio.node.dispatch.registry import Command, CommandSpec, Flag, build_commands, walk_specs
 
+from ....support.memory_node import MemoryNode
 from ....support.raw import encode_command
-from ...harness import MemoryNode
 from .requests import RequestGenerator, create_sample_keys
 
 load_families()

@@ -11,7 +11,7 @@ from clustrio.node.formats.rdb import RdbDialect, decode_value_untrusted, encode
 from clustrio.node.modules.arrays import elements
 from clustrio.node.modules.arrays.elements import MAX_ARRAY_LENGTH, Array
 
-from ...harness import Failure, MemoryNode
+from ....support.memory_node import Failure, MemoryNode
 
 
 def test_paged_array_matches_dict_model_on_random_operations(

@@ -14,7 +14,7 @@ from clustrio.node.modules.json import documents, serialization, writing
 from clustrio.node.modules.json.documents import Document
 from clustrio.node.persistence.replay import CommandReplayer
 
-from ...harness import Failure, MemoryNode
+from ....support.memory_node import Failure, MemoryNode
 from .test_texts import random_value
 
 

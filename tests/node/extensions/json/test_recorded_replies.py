@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from ...harness import MemoryNode
+from ....support.memory_node import MemoryNode
 
 _FILE = Path(__file__).parents[1] / "replies" / "valkey-json-1.0.jsonl"
 RECORDED_REPLIES = [json.loads(line) for line in _FILE.read_text(encoding="utf-8").splitlines()]

@@ -8,7 +8,7 @@ import pytest
 from clustrio.node.modules.search import cursors
 from clustrio.node.modules.search.dates import DATE_FUNCTIONS, format_time
 
-from ...harness import DecodedReply, Failure, MemoryNode
+from ....support.memory_node import DecodedReply, Failure, MemoryNode
 
 _EXPECTED_BY_REDUCER = {
     "COUNT 0": b"2",

@@ -18,7 +18,7 @@ from clustrio.tools.local.cluster import PROCESSES, LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY
 from clustrio.tools.local.node import Node
 
-from ....cluster.slot_moves import migrate_slot_range
+from ....support.slot_moves import migrate_slot_range
 from ....support.waiting import GENEROUS_TIMEOUT_S, wait_for
 
 pytestmark = pytest.mark.slow

@@ -2,56 +2,13 @@
 shards.
 """
 
-from typing import Any
-
 import pytest
 
-from clustrio.extension import Error
 from clustrio.node.dispatch.context import NodeContext
-from clustrio.node.dispatch.session import Session
-from clustrio.node.extensions.work import DoneCallback, ShardRequest, SuspendedCommands, ThreadJob
 from clustrio.node.modules.search import fanout
 
-from ...harness import CommandArg, Failure, MemoryClient, MemoryNode
-
-_NO_RESPONSE_ERROR = Error("it does not answer (from node 3)")
-
-
-class InMemoryShard(MemoryNode):
-    """An in-memory primary that sends its shard requests directly to the other test nodes."""
-
-    def __init__(self, others: "list[InMemoryShard]", cluster_enabled: str = "yes") -> None:
-        super().__init__(cluster_enabled=cluster_enabled)
-        self._others, self.is_down = others, False
-        self._jobs: list[tuple[ThreadJob | ShardRequest, DoneCallback]] = []
-        self.machine.parts[SuspendedCommands].connect(self)
-
-    def begin(self, session: Session, job: ThreadJob | ShardRequest, done: DoneCallback) -> None:
-        """Called by the node."""
-        self._jobs.append((job, done))
-
-    def call_and_wait(self, *args: CommandArg, client: MemoryClient | None = None) -> Any:
-        """Send a command, run the background jobs that it starts, and return its reply."""
-        client = client or self
-        replies = client.send(args)
-        while self._jobs:
-            job, done = self._jobs.pop()
-            if isinstance(job, ThreadJob):
-                done(job.function(*job.arguments), None)
-            elif any(each.is_down for each in self._others) and not job.is_partial:
-                done(None, _NO_RESPONSE_ERROR)
-            else:
-                done([each.handle_shard_request(job) for each in self._others], None)
-        return (replies or client.take_pushed())[0]
-
-    def handle_shard_request(self, request: ShardRequest) -> Any:
-        if self.is_down:
-            return _NO_RESPONSE_ERROR
-        client = self.connect()
-        client.call("HELLO", 3)
-        reply = self.call_and_wait(*request.words, client=client)
-        assert not isinstance(reply, Failure), reply
-        return reply
+from ....support.job_runners import InMemoryShard
+from ....support.memory_node import CommandArg, Failure
 
 
 @pytest.fixture

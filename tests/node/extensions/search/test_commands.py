@@ -11,8 +11,8 @@ from clustrio.node.formats.rdb import KeyspaceSink, RdbMetadata, write_snapshot
 from clustrio.node.formats.rewriting import encode_dataset_as_commands
 from clustrio.node.http.metrics import render_metrics
 
-from ...formats.rdb.harness import read_snapshot_in_chunks
-from ...harness import CommandArg, DecodedReply, Failure, MemoryNode
+from ....support.memory_node import CommandArg, DecodedReply, Failure, MemoryNode
+from ....support.rdb.harness import read_snapshot_in_chunks
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from clustrio.node.modules.search.schema import parse_schema
 from clustrio.node.modules.search.stemming import _IRREGULAR_STEMS, stem
 from clustrio.node.modules.search.tokenizing import stem_of
 
-from ...harness import MemoryNode, node_without_effect_recording
+from ....support.memory_node import MemoryNode, node_without_effect_recording
 
 _WORDS = ("red", "green", "apple", "dog", "running")
 

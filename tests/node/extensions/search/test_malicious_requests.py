@@ -7,7 +7,7 @@ import pytest
 
 from clustrio.node.extensions import budget
 
-from ...harness import Failure, MemoryNode
+from ....support.memory_node import Failure, MemoryNode
 
 pytest.importorskip("numpy")
 

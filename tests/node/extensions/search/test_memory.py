@@ -5,8 +5,8 @@ from typing import Any
 
 import pytest
 
-from ...harness import Failure, MemoryNode
-from .test_cluster import InMemoryShard
+from ....support.job_runners import InMemoryShard
+from ....support.memory_node import Failure, MemoryNode
 
 _VECTOR = "v VECTOR FLAT 6 TYPE FLOAT32 DIM 256 DISTANCE_METRIC L2"
 _LIMIT_BYTES = 150_000

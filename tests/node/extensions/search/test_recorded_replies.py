@@ -13,7 +13,7 @@ from typing import Any
 import hiredis
 import pytest
 
-from ...harness import MemoryNode
+from ....support.memory_node import MemoryNode
 
 pytest.importorskip("numpy")
 

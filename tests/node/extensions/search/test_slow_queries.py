@@ -21,7 +21,7 @@ from clustrio.node.extensions.work import (
 )
 from clustrio.node.modules.search import execution, pacing, vector_queries, vectors
 
-from ...harness import CommandArg, Failure, MemoryNode
+from ....support.memory_node import CommandArg, Failure, MemoryNode
 
 pytest.importorskip("numpy")
 

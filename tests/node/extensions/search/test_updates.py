@@ -14,7 +14,7 @@ from clustrio.node.modules.search import columns, tokenizing
 from clustrio.node.modules.search.columns import TagColumn, TextColumn
 from clustrio.node.runtime.extensions.time_limit import ExtensionWatchdog
 
-from ...harness import Failure, MemoryNode
+from ....support.memory_node import Failure, MemoryNode
 
 _KEY_COUNT = 40
 

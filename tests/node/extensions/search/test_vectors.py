@@ -10,7 +10,7 @@ import pytest
 from clustrio.node.core import IS_COMPILED, plain
 from clustrio.node.modules.search import vectors
 
-from ...harness import Failure, MemoryNode
+from ....support.memory_node import Failure, MemoryNode
 
 pytest.importorskip("numpy")
 

@@ -5,7 +5,7 @@ from typing import Any
 
 import pytest
 
-from ...harness import Failure, MemoryClient, MemoryNode
+from ....support.memory_node import Failure, MemoryClient, MemoryNode
 
 AGGREGATIONS = (
     *("avg", "sum", "min", "max", "range", "count", "first", "last"),

@@ -7,7 +7,7 @@ from clustrio.node.extensions import watching
 from clustrio.node.modules.time_series.multi_series import LabelIndex, update_label_index
 from clustrio.node.modules.time_series.options import parse_label_filters
 
-from ...harness import MemoryNode, node_without_effect_recording
+from ....support.memory_node import MemoryNode, node_without_effect_recording
 
 
 @pytest.fixture

@@ -13,7 +13,7 @@ from typing import Any
 from clustrio.extension import SavedParts
 from clustrio.node.modules.time_series.series import Series
 
-from ...harness import MemoryNode
+from ....support.memory_node import MemoryNode
 
 _REFERENCE_AGGREGATORS: Mapping[str, Callable[[Sequence[float]], float]] = {
     "avg": fmean,

@@ -13,8 +13,8 @@ import pytest
 from clustrio.node.modules.vector_sets import encodings, searching
 from clustrio.node.modules.vector_sets.filters import FilterExpression
 
-from ...harness import Failure, MemoryNode
-from ..test_waiting import install_manual_job_runner
+from ....support.job_runners import install_manual_job_runner
+from ....support.memory_node import Failure, MemoryNode
 
 pytest.importorskip("numpy")
 

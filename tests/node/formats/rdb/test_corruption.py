@@ -20,9 +20,15 @@ from clustrio.node.formats.rdb import (
     write_snapshot,
 )
 
-from ...harness import Failure, MemoryNode
-from .harness import build_snapshot, load_snapshot, new_keyspace, random_value
-from .samples import NEWER_SERVER_DUMPS, REDIS_7_0_DUMPS, DumpSample
+from ....support.memory_node import Failure, MemoryNode
+from ....support.rdb.harness import (
+    build_snapshot,
+    load_snapshot,
+    mutate_payload,
+    new_keyspace,
+    random_value,
+)
+from ....support.rdb.samples import NEWER_SERVER_DUMPS, REDIS_7_0_DUMPS, DumpSample
 
 #: The time limit for decoding a mutated payload of a few hundred bytes.
 _SECONDS_MAX = 1.0
@@ -81,27 +87,6 @@ def decodes_or_fails_cleanly(payload: bytes) -> bool:
 
 def _has_reason_and_valid_offset(failure: CorruptSnapshotError, size: int) -> bool:
     return bool(failure.reason) and 0 <= failure.offset <= size
-
-
-def mutate_payload(payload: bytes, random: Random) -> bytes:
-    """Return the payload with random corruption before its footer."""
-    broken = bytearray(payload[:-10])
-    for _ in range(random.randint(1, 4)):
-        offset = random.randrange(len(broken)) if broken else 0
-        chance = random.randrange(6)
-        if chance == 0:
-            del broken[offset : offset + random.randint(1, 8)]
-        elif chance == 1:
-            broken[offset:offset] = random.randbytes(random.randint(1, 8))
-        elif chance == 2:
-            broken[offset : offset + 1] = random.choice(
-                (b"\x81" + b"\xff" * 8, b"\x80\x7f\xff\xff\xff")
-            )
-        elif chance == 3:
-            broken[offset : offset + 4] = b"\xff\xff\xff\xff"
-        elif broken:
-            broken[offset % len(broken)] = random.randrange(256)
-    return bytes(broken) + payload[-10:]
 
 
 @pytest.mark.slow

@@ -22,9 +22,9 @@ from clustrio.node.formats.rdb import (
 )
 from clustrio.node.formats.rdb.lzf import Decompressor, decompress_untrusted
 
-from ...harness import MemoryNode
-from .harness import build_snapshot, load_snapshot
-from .samples import NEWER_SERVER_DUMPS, REDIS_7_0_DUMPS, DumpSample
+from ....support.memory_node import MemoryNode
+from ....support.rdb.harness import build_snapshot, load_snapshot
+from ....support.rdb.samples import NEWER_SERVER_DUMPS, REDIS_7_0_DUMPS, DumpSample
 
 
 def _partly_compressible_bytes(random: Random, size: int) -> bytes:

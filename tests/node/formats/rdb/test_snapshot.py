@@ -22,7 +22,7 @@ from clustrio.node.formats.rdb import (
 from clustrio.node.formats.rdb.lengths import encode_length
 from clustrio.node.formats.rdb.values_read import LoadedValue
 
-from .harness import (
+from ....support.rdb.harness import (
     build_snapshot,
     load_snapshot,
     new_keyspace,

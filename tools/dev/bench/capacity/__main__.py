@@ -21,7 +21,7 @@ from attrs import Factory, asdict, evolve, frozen
 
 from ....common.wire import CallError
 from ....local.server_process import CLUSTRIO, StartError
-from ..limit.trial import MB, BenchmarkScale, TrialServer
+from ...workloads.memory.trial import MB, BenchmarkScale, TrialServer
 from ..measure import cache_directory, resolve_server_commands
 from ..report import print_progress, render_table
 from .fills import (

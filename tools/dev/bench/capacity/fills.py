@@ -14,9 +14,9 @@ from attrs import frozen
 
 from ....common.wire import Argument, CallError, LocalConnection, Reply, encode
 from ....local.server_process import CLUSTRIO
+from ...workloads.memory.loads import TIMEOUT_S
+from ...workloads.memory.trial import MB, TrialServer, peak_memory_bytes, wait_until
 from ..limit.latency import latency_during
-from ..limit.loads import TIMEOUT_S
-from ..limit.trial import MB, TrialServer, peak_memory_bytes, wait_until
 from .samples import SampleSet
 
 #: A key ends with the number of the pass over its set, and the position of its value in the set.

@@ -18,10 +18,16 @@ from typing import Any, Final
 from ....common.wire import CallError
 from ....local.server_process import StartError
 from ....observe.miss_ratio import parse_curve
+from ...workloads.traces import (
+    SYNTHETIC_TRACES,
+    Trace,
+    miss_ratio_lower_bounds,
+    read_trace,
+    synthetic_trace,
+)
 from ..measure import resolve_server_commands
 from ..report import print_progress, render_table
 from .replay import Replayer
-from .traces import SYNTHETIC_TRACES, Trace, miss_ratio_lower_bounds, read_trace, synthetic_trace
 
 _DEFAULT_COLUMNS: Final = ("redis:lru", "valkey:lru", "clustrio:lru", "clustrio:adaptive")
 #: Below this limit, the client's buffers would distort the results.

@@ -17,7 +17,7 @@ from typing import Final
 from .....node.client.nodes import parse_info_fields
 from ....common.wire import CallError, LocalConnection, encode
 from ....local.server_process import ServerProcess
-from .traces import KEY_BYTES, Trace
+from ...workloads.traces import KEY_BYTES, Trace
 
 #: The clock moves in this many steps.
 _CLOCK_STEPS: Final = 1000

@@ -19,11 +19,12 @@ from attrs import asdict, evolve, frozen
 
 from ....common.wire import CallError
 from ....local.server_process import CLUSTRIO, StartError
+from ...workloads.memory import overruns
+from ...workloads.memory.trial import MB, BenchmarkRow, BenchmarkScale, MetricGoal, TrialServer
 from ..measure import resolve_server_commands
 from ..report import print_progress, render_table
-from . import latency, memory_usage, overruns
+from . import latency, memory_usage
 from .container import run_in_cgroup
-from .trial import MB, BenchmarkRow, BenchmarkScale, MetricGoal, TrialServer
 
 ROWS: Final = (*memory_usage.ROWS, *overruns.ROWS, *latency.ROWS)
 _QUICK_SCALE: Final = BenchmarkScale(limit_bytes=100 * MB, keys=500_000, seconds=4.0)

@@ -16,9 +16,9 @@ from typing import Final
 
 from ....common.wire import CallError
 from ....local.server_process import StartError
-from . import loads
-from .loads import string_load
-from .trial import MB, BenchmarkScale, TrialServer, sampling_memory, wait_until
+from ...workloads.memory import loads
+from ...workloads.memory.loads import string_load
+from ...workloads.memory.trial import MB, BenchmarkScale, TrialServer, sampling_memory, wait_until
 
 _LOADS: Final = (
     *(

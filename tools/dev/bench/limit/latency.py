@@ -10,7 +10,7 @@ from typing import Final
 from attrs import evolve
 
 from ....common.wire import LocalConnection
-from .loads import (
+from ...workloads.memory.loads import (
     MEMBER_TEMPLATE,
     SKETCHES,
     TIMEOUT_S,
@@ -18,7 +18,7 @@ from .loads import (
     large_collection_load,
     string_load,
 )
-from .trial import BenchmarkRow, MetricGoal, TrialServer, wait_until
+from ...workloads.memory.trial import BenchmarkRow, MetricGoal, TrialServer, wait_until
 
 _LATENCY_METRICS: Final = (MetricGoal("p99, ms", at_most=5), MetricGoal("longest, ms", at_most=20))
 _INTERVAL_S: Final = 0.001

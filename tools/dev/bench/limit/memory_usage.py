@@ -6,9 +6,16 @@ from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
 
-from . import loads
-from .loads import LoadWriter, WriteLoad, string_load
-from .trial import MB, BenchmarkRow, MetricGoal, TrialServer, sampling_memory, wait_until
+from ...workloads.memory import loads
+from ...workloads.memory.loads import LoadWriter, WriteLoad, string_load
+from ...workloads.memory.trial import (
+    MB,
+    BenchmarkRow,
+    MetricGoal,
+    TrialServer,
+    sampling_memory,
+    wait_until,
+)
 
 _PEAK_METRIC: Final = MetricGoal("x maxmemory", at_most=1.1)
 #: The goal is looser because extension values can't be relocated.

@@ -12,8 +12,8 @@ from clustrio.node.migration.coordinator import SlotMigration
 from clustrio.node.migration.exports import SlotExport
 from clustrio.node.migration.jobs import MigrationDirection, SlotMigrationJob
 
-from ..clustered import SilentBus
-from ..harness import CommandArg, DecodedReply, MemoryClient, MemoryNode
+from .clustered_node import SilentBus
+from .memory_node import CommandArg, DecodedReply, MemoryClient, MemoryNode
 
 #: The slots that A owns initially. B owns the rest.
 SLOTS_OF_A: Final = range(8192)

@@ -237,3 +237,24 @@ def _add_group(random: Random, stream: StreamValue, name: bytes, ids: list[Strea
         for entry_id in random.sample(ids, len(ids) // 3):
             if not group.find(entry_id):
                 stream.assign_pending(group, entry_id, consumer, random.randrange(2**42), 3)
+
+
+def mutate_payload(payload: bytes, random: Random) -> bytes:
+    """Return the payload with random corruption before its footer."""
+    broken = bytearray(payload[:-10])
+    for _ in range(random.randint(1, 4)):
+        offset = random.randrange(len(broken)) if broken else 0
+        chance = random.randrange(6)
+        if chance == 0:
+            del broken[offset : offset + random.randint(1, 8)]
+        elif chance == 1:
+            broken[offset:offset] = random.randbytes(random.randint(1, 8))
+        elif chance == 2:
+            broken[offset : offset + 1] = random.choice(
+                (b"\x81" + b"\xff" * 8, b"\x80\x7f\xff\xff\xff")
+            )
+        elif chance == 3:
+            broken[offset : offset + 4] = b"\xff\xff\xff\xff"
+        elif broken:
+            broken[offset % len(broken)] = random.randrange(256)
+    return bytes(broken) + payload[-10:]

@@ -14,8 +14,8 @@ from pathlib import Path
 
 from clustrio.tools.common.wire import RespConnection
 
-from ...support.engines import REDIS_8_8
-from ...support.waiting import wait_for
+from .engines import REDIS_8_8
+from .waiting import wait_for
 
 REDIS_SERVER_PATH = str(REDIS_8_8.directory / "redis-server")
 

@@ -18,9 +18,9 @@ from clustrio.node.extensions.declaring import (
     EXTENSION_COMMAND_GROUP,
 )
 
-from ..differential.agreement import match_exactly
-from ..differential.requests import ArgumentGenerator, Command, Rule, Vocabulary, mutate_command
-from ..differential.vocabulary import make_vocabulary, one_of_values
+from .agreement import match_exactly
+from .requests import ArgumentGenerator, Command, Rule, Vocabulary, mutate_command
+from .vocabulary import make_vocabulary, one_of_values
 
 KEYS: Final = (b"a", b"b")
 _DATA_ACCESS_FLAGS: Final = Flag.WRITE | Flag.READONLY

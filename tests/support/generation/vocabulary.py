@@ -13,7 +13,7 @@ from typing import Final
 from clustrio.node.dispatch.argument_syntax import Argument, ArgumentType
 from clustrio.node.values.conditions import digest
 
-from ..node.formats.rdb.samples import REDIS_7_0_DUMPS
+from ..rdb.samples import REDIS_7_0_DUMPS
 from .requests import ArgumentGenerator, Command
 from .scripts import FUNCTION_CODE, SCRIPTS
 

@@ -6,7 +6,7 @@ from clustrio.node.replication.primary import ConnectedReplica, ReplicaState
 from clustrio.node.replication.replica import FullResync, LinkState
 from clustrio.node.replication.state import Replication
 
-from ..harness import MemoryClient, MemoryNode, take_outbox_bytes
+from .memory_node import MemoryClient, MemoryNode, take_outbox_bytes
 
 
 def attach_replica(

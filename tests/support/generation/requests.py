@@ -12,7 +12,7 @@ from attrs import evolve, frozen
 
 from clustrio.node.dispatch.argument_syntax import Argument, ArgumentType
 
-from ..support.raw import RawClient, Reply
+from ..raw import RawClient, Reply
 from .agreement import ReplyComparator
 
 Command = list[bytes]

@@ -6,8 +6,8 @@ from typing import Final
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_until
 
-from ..support.servers import client_of
-from .load import connect
+from ..cluster.load import connect
+from .servers import client_of
 
 FINAL_JOB_STATES: Final = ("success", "failed", "cancelled")
 MigrationJob = dict[str, str | int]

@@ -24,7 +24,7 @@ from clustrio.node.machine import Machine
 from clustrio.node.persistence.files import NoFiles
 from clustrio.node.runtime.clients.containment import stop_on_failed_assertions
 
-from ..support.raw import Reply, encode_command
+from .raw import Reply, encode_command
 
 #: The types that a test may pass as a command argument.
 CommandArg = bytes | str | int | float
@@ -294,3 +294,7 @@ _DECODERS_BY_RESP_TYPE: dict[bytes, Callable[[bytes], DecodedReply]] = {
     b"#": lambda text: text == b"t",
     b"=": lambda text: text.partition(b":")[2],
 }
+
+
+def is_blocked(client: MemoryClient) -> bool:
+    return client.session.wait is not None

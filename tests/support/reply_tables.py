@@ -10,7 +10,7 @@ Requests are split as by a shell. Replies are written without quotes, errors beg
 
 import shlex
 
-from .harness import DecodedReply, Failure, MemoryClient
+from .memory_node import DecodedReply, Failure, MemoryClient
 
 
 def format_reply(reply: DecodedReply) -> str:

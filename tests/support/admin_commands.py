@@ -18,7 +18,7 @@ from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.internal_options import NO_RELAY
 from clustrio.tools.local.node import Node
 
-from ..support.forked import run_command
+from .forked import run_command
 
 #: The installed console script if it exists, otherwise `python -m`.
 _SCRIPT: Final = Path(sys.executable).parent / "clustrio"

@@ -8,7 +8,7 @@ for the newest commands.
 from collections.abc import Callable, Sequence
 from typing import Final
 
-from ..support.raw import Reply
+from ..raw import Reply
 
 ReplyComparator = Callable[[Sequence[bytes], Reply, Reply], bool]
 

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from clustrio.gossip.nodes_conf import StoredCluster
 from clustrio.gossip.outputs import LinkAction, Send
 
-from .harness import MemoryNode
+from .memory_node import MemoryNode
 
 
 class SilentBus:

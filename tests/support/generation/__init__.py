@@ -1,0 +1,1 @@
+"""Generation of random requests from the declared syntax of commands."""

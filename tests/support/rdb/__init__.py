@@ -1,0 +1,1 @@
+"""Builders, samples and mutations of RDB snapshots and DUMP payloads."""

@@ -1,0 +1,1 @@
+"""Workloads that both the tests and the benchmarks run."""

@@ -1,0 +1,1 @@
+"""Workloads that fill a server, and measurements of its memory usage."""
