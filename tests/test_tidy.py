@@ -80,6 +80,13 @@ VIOLATION_CASES = {
         "from ..errors import SYNTAX\n",
         "a.py:5: imports clustrio.node.errors.SYNTAX: use clustrio.extension",
     ),
+    "shared_test_code": ("tests/a/test_a.py", "from ..b.c import d\n", "to tests/support/"),
+    "shared_test_code, support": ("tests/support/a.py", "from ..b import c\n", "to tests/support/"),
+    "shared_test_code, benchmarks": (
+        "tests/a/test_a.py",
+        "from clustrio.tools.dev.bench import b\n",
+        "move it to tools/dev/workloads/",
+    ),
     "banned_imports": ("node/runtime/a.py", "import asyncio\n", "use trio"),
     "banned_imports, mocks": ("tests/a.py", "from unittest.mock import Mock\n", "use a fake"),
     "banned_names, variable": ("node/a.py", "msg = 1\n", "'msg': message"),
@@ -125,6 +132,16 @@ def test_lint_allows_platform_specific_code_in_platforms_modules(tmp_path: Path)
     text = MODULE_DOCSTRING + "import fcntl, sys\nprint(sys.platform)\n"
     paths = ("node/platforms/a.py", "tests/platforms/a.py", "tests/support/platforms.py")
     assert _lint_violations(tmp_path, dict.fromkeys(paths, text)) == []
+
+
+def test_lint_allows_benchmark_test_to_import_siblings_support_and_benchmarks(
+    tmp_path: Path,
+) -> None:
+    text = (
+        "from . import b\nfrom .c import d\nfrom ..support.e.f import g\n"
+        "from clustrio.tools.dev.bench import h\n"
+    )
+    assert _lint_violations(tmp_path, {"tests/a/test_h_bench.py": MODULE_DOCSTRING + text}) == []
 
 
 def test_lint_allows_os_constants_types_and_pure_functions_in_runtime(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from clustrio.tools.local.node import Node
 from ..support.raw import integer
 from ..support.servers import client_of, start_clustrio, start_redis
 from ..support.waiting import wait_for
-from .appenders import ListAppendClients
+from .appenders import list_append_workload
 
 pytestmark = pytest.mark.slow
 
@@ -60,26 +60,26 @@ def primary_of(cluster: LocalCluster) -> Node:
 def test_durable_shard_loses_no_writes_on_primary_crash_pause_or_partition(
     cluster: LocalCluster,
 ) -> None:
-    with ListAppendClients(cluster.nodes) as clients:
-        clients.wait_for_more_replies()
+    with list_append_workload(cluster.nodes) as clients:
+        clients.wait_for_more(200)
         first = primary_of(cluster).kill()
         cluster.wait_for_failover(first)
-        clients.wait_for_more_replies()
+        clients.wait_for_more(200)
         first.undo()
         wait_for_members_in_sync(cluster, 3)
         second = primary_of(cluster).pause()
         cluster.wait_for_failover(second)
-        clients.wait_for_more_replies()
+        clients.wait_for_more(200)
         second.undo()
         wait_for_members_in_sync(cluster, 3)
         third = primary_of(cluster)
         # Its clients still reach it, and write to it.
         cluster.isolate(third)
         cluster.wait_for_failover(third)
-        clients.wait_for_more_replies()
+        clients.wait_for_more(200)
         cluster.heal()
-        clients.wait_for_more_replies()
-    assert clients.assert_no_lost_writes() > 300
+        clients.wait_for_more(200)
+    assert clients.verify() > 300
 
 
 def test_durable_primary_with_full_disk_fails_over(cluster: LocalCluster) -> None:

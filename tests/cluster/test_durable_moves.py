@@ -10,7 +10,7 @@ from clustrio.tools.common.wire import CallError
 from ..support.admin_commands import run_admin
 from ..support.slot_moves import import_like_redis_cli
 from ..support.waiting import wait_for
-from .appenders import ListAppendClients
+from .appenders import list_append_workload
 from .test_durable import DURABLE_OPTIONS, durable_info, wait_for_members_in_sync
 
 pytestmark = pytest.mark.slow
@@ -51,8 +51,8 @@ def test_del_node_and_add_node_lose_no_writes_in_durable_cluster(replicas: int) 
         wait_for_members_in_sync(cluster, 1 + replicas, has_witness=replicas == 1)
         first, second, third = cluster.nodes[:3]
         replica = next(each for each in cluster.nodes if each.myself().primary_id == first.node_id)
-        with ListAppendClients(cluster.nodes, clients=4) as clients:
-            clients.wait_for_more_replies()
+        with list_append_workload(cluster.nodes, threads=4) as clients:
+            clients.wait_for_more(200)
             with pytest.raises(CallError, match="durable shard that has slots"):
                 replica.call("CLUSTER", "RESET")
             for node in (replica, third):
@@ -71,5 +71,5 @@ def test_del_node_and_add_node_lose_no_writes_in_durable_cluster(replicas: int) 
                 node.kill()
             for node in cluster.nodes:
                 node.restart()
-            clients.wait_for_more_replies()
-        clients.assert_no_lost_writes()
+            clients.wait_for_more(200)
+        clients.verify()

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 
+from clustrio.tools.dev.workloads.redis_py import connect, redis_py_workload
 from clustrio.tools.local.bootstrap import (
     meet,
     running,
@@ -19,7 +20,6 @@ from clustrio.tools.local.node import Node
 from ..support.redis_cli import redis_cli, reshard
 from ..support.servers import client_of, start_clustrio, start_redis
 from ..support.slot_moves import key_counts_by_slot
-from .load import CheckedLoad, connect
 
 #: Hundreds of slots, key by key, take minutes on a busy machine.
 pytestmark = [pytest.mark.slow, pytest.mark.redis_server, pytest.mark.timeout(500)]
@@ -43,20 +43,20 @@ def assert_settled(nodes: Sequence[Node], key_count: int) -> None:
 
 def test_redis_cli_reshard_under_load_causes_no_client_errors() -> None:
     with running(clustrio=3) as nodes:
-        with CheckedLoad(nodes[1].port) as load:
+        with redis_py_workload(nodes[1].port) as load:
             reshard(nodes[1], nodes[0], nodes[2], 600)
             reshard(nodes[1], nodes[2], nodes[0], 200)
         assert load.count > 1000
-        assert_settled(nodes, load.check_everything())
+        assert_settled(nodes, load.verify())
 
 
 def test_redis_cli_reshards_to_and_from_redis_node_under_load() -> None:
     with running(clustrio=2, redis=1) as nodes:
-        with CheckedLoad(nodes[1].port) as load:
+        with redis_py_workload(nodes[1].port) as load:
             reshard(nodes[0], nodes[0], nodes[2], 300)
             reshard(nodes[0], nodes[2], nodes[1], 300)
         assert load.count > 500
-        assert_settled(nodes, load.check_everything())
+        assert_settled(nodes, load.verify())
 
 
 def test_redis_cli_rebalance_moves_slots_to_empty_node_under_load() -> None:
@@ -64,12 +64,12 @@ def test_redis_cli_rebalance_moves_slots_to_empty_node_under_load() -> None:
         redis_cli_cluster("add-node", fresh, f"127.0.0.1:{nodes[0].port}")
         four = [*nodes, fresh]
         wait_until_ready(four)
-        with CheckedLoad(nodes[1].port) as load:
+        with redis_py_workload(nodes[1].port) as load:
             weight = f"{fresh.node_id}=0.05"
             options = ("--cluster-use-empty-masters", "--cluster-weight", weight)
             redis_cli_cluster("rebalance", nodes[0], *options)
         assert fresh.myself().slots
-        assert_settled(four, load.check_everything())
+        assert_settled(four, load.verify())
 
 
 def test_load_client_follows_ask_to_node_without_slots() -> None:

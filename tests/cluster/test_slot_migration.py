@@ -8,6 +8,7 @@ import pytest
 
 from clustrio.slots.hashing import hash_tag_for_slot
 from clustrio.tools.common.wire import CallError
+from clustrio.tools.dev.workloads.redis_py import redis_py_workload
 from clustrio.tools.local.bootstrap import running, wait_for_agreement, wait_until_ready
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_until
@@ -25,7 +26,6 @@ from ..support.slot_moves import (
     wait_for_migration_end,
 )
 from ..support.waiting import wait_for
-from .load import CheckedLoad
 
 pytestmark = pytest.mark.slow
 
@@ -60,7 +60,7 @@ def nodes(shared_nodes: list[Node]) -> list[Node]:
 
 def test_atomic_migration_under_load_causes_no_client_errors(nodes: list[Node]) -> None:
     fill_with_keys(nodes[0], 10_000)
-    with CheckedLoad(nodes[1].port) as load:
+    with redis_py_workload(nodes[1].port) as load:
         for source, target in ((nodes[0], nodes[2]), (nodes[2], nodes[0])):
             load.wait_for_more()
             job = migrate_slot_range(source, target, 0, 1999)
@@ -75,7 +75,7 @@ def test_atomic_migration_under_load_causes_no_client_errors(nodes: list[Node]) 
             assert target.serves(1999)
     assert load.count > 50
     check_filled_keys(nodes[0], 10_000)
-    assert_settled(nodes, 10_000 + load.check_everything())
+    assert_settled(nodes, 10_000 + load.verify())
 
 
 class BenchmarkWriteLoad:

@@ -34,41 +34,12 @@ from ..support.slot_moves import (
     wait_for_migration_end,
 )
 from ..support.waiting import wait_for
-from .load import connect
-from .threads import WorkerThreads
+from .appenders import list_append_workload
 
 pytestmark = pytest.mark.slow
 
 
 # --- kills
-
-
-class CounterClient(WorkerThreads):
-    """A client that increments counters in migrating slots, and records the last acknowledged value
-    of each.
-    """
-
-    def __init__(self, port: int) -> None:
-        super().__init__(1)
-        self._port = port
-        self.acknowledged: dict[str, int] = {}
-
-    def _work(self, _: int, /) -> None:
-        rng = Random(1)
-        client = connect(self._port)
-        while not self._stop_event.is_set():
-            name = f"count:{rng.randrange(2000)}"
-            try:
-                self.acknowledged[name] = client.incr(name)
-            except Exception:
-                # A node is down. The last acknowledged value remains valid.
-                self._stop_event.wait(0.05)
-        client.close()
-
-    def wait_for_more(self) -> None:
-        """Return when some more requests were answered."""
-        seen = sum(self.acknowledged.copy().values())
-        wait_for(lambda: sum(self.acknowledged.copy().values()) > seen + 50)
 
 
 @pytest.mark.parametrize("victim", ["source", "target"])
@@ -82,8 +53,8 @@ def test_crash_during_atomic_migration_neither_loses_nor_duplicates_keys(
     with running(clustrio=3, timeout_ms=1000, options=options) as nodes:
         source, target = nodes[0], nodes[2]
         fill_with_keys(source, 5000)
-        with CounterClient(nodes[1].port) as counters:
-            counters.wait_for_more()
+        with list_append_workload(nodes, threads=1, key_count=2000) as workload:
+            workload.wait_for_more(100)
             start_slot_migration(source, target, 0, 1999)
             # Kill the node at a random point of the migration.
             time.sleep(Random(f"{victim}{seed}").uniform(0.0, 0.25))
@@ -95,13 +66,9 @@ def test_crash_during_atomic_migration_neither_loses_nor_duplicates_keys(
             )
             killed.restart()
             wait_until_ready(nodes)
-            counters.wait_for_more()
+            workload.wait_for_more(100)
         check_filled_keys(nodes[1], 5000)
-        client = connect(nodes[1].port)
-        for name, acknowledged in counters.acknowledged.items():
-            # The value may be higher, if the node died between applying an increment and replying.
-            assert int(client.get(name)) >= acknowledged, name
-        client.close()
+        assert workload.verify() > 50
         wait_until(
             "no job goes on",
             lambda: describe_unfinished_jobs(migration_jobs(source) + migration_jobs(target)),

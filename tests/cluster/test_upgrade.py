@@ -11,13 +11,12 @@ from pathlib import Path
 import pytest
 
 from clustrio import LocalCluster
+from clustrio.tools.dev.workloads.redis_py import connect
 from clustrio.tools.dev.workloads.rolling_restart import (
     DURABLE_OPTIONS,
     NON_DURABLE_OPTIONS,
     rolling_restart,
 )
-
-from .load import connect
 
 pytestmark = pytest.mark.slow
 

@@ -129,7 +129,7 @@ class _ScenarioRunner:
                 )
             )
         print()
-        Screen().print_table(rows[0], rows[1:])
+        Screen(is_json=False).print_table(rows[0], rows[1:])
         print(f"\nThe logs of the pods are in {_LOG_DIRECTORY}.")
         return int(any(f.exceeds_limit and not f.is_time for f, _ in self._worst.values()))
 

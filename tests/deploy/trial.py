@@ -19,7 +19,8 @@ from clustrio.tools.admin.connection import Connection
 from clustrio.tools.admin.diagnosis import maybe_plan
 from clustrio.tools.admin.failures import AdminError
 from clustrio.tools.common.wire import Argument, Reply
-from clustrio.tools.dev.workloads.rolling_restart import Client
+from clustrio.tools.dev.workloads.checked import CheckedWorkload, NewKeys
+from clustrio.tools.dev.workloads.clients import RetryingClient
 from clustrio.tools.observe.plans import ClusterPlanReply
 
 from ..support.waiting import wait_for
@@ -221,38 +222,37 @@ class ClusterUnderTest:
         wait_for(is_answered)
         return replies.count(0)
 
-    def client(self, timeout_s: float = _WRITER_TIMEOUT_S) -> closing[Client]:
+    def client(self, timeout_s: float = _WRITER_TIMEOUT_S) -> closing[RetryingClient]:
         def seeds() -> list[Address]:
             return [pod.address for pod in self.deployment.pods().values() if pod.is_ready]
 
-        return closing(Client(seeds, self.deployment.access("app").with_timeout(timeout_s)))
+        return closing(RetryingClient(seeds, self.deployment.access("app").with_timeout(timeout_s)))
 
     @contextmanager
     def under_write_load(
         self, *, is_planned: bool = True, may_lose: bool = False
-    ) -> Iterator[Client]:
+    ) -> Iterator[RetryingClient]:
         """Write from a client until the block has ended and the cluster has settled, then check all
         keys.
 
         If `is_planned`, the client must get no errors and only short pauses. If `may_lose`, a
         non-durable cluster may lose the latest writes.
         """
+        keys = NewKeys(next(_WRITER_IDS))
         with self.client() as client:
-            with run_in_thread(
-                lambda stop_event: client.write_and_read_keys(
-                    next(_WRITER_IDS), stop_event, self.pause_s
-                )
+            with CheckedWorkload(
+                keys, lambda: client, threads=1, pause_s=self.pause_s, allows_failed_requests=True
             ):
-                wait_for(lambda: client.acknowledged)
+                wait_for(lambda: keys.acknowledged)
                 yield client
                 self.settle()
             self.count("keys lost", self.count_missing_keys(self.keys))
             limit = None if may_lose and not self.deployment.setup.is_durable else 0
-            written = f"of {len(client.acknowledged)}"
-            self.count("writes lost", self.count_missing_keys(client.acknowledged), limit, written)
+            written = f"of {len(keys.acknowledged)}"
+            self.count("writes lost", self.count_missing_keys(keys.acknowledged), limit, written)
             errors, detail = client.errors.total(), str(dict(client.errors) or "")
             self.count("error replies", errors, 0 if is_planned else None, detail)
-            self.time("longest pause", client.longest_s, 0.5 if is_planned else None)
+            self.time("longest pause", keys.longest_write_s, 0.5 if is_planned else None)
 
 
 @contextmanager

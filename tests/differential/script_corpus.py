@@ -323,8 +323,11 @@ _LUA_SHOW_FUNCTION: Final = (
     "local t = {} for k, w in pairs(v) do t[#t + 1] = tostring(k) .. '=' .. show(w) end "
     "table.sort(t) return '{' .. table.concat(t, ',') .. '}' end "
 )
-#: Creates the hash and the set that some of the commands read.
-_LUA_SETUP: Final = "redis.call('hset', 'h', 'f', 1) redis.call('sadd', 's', 'm') "
+#: Creates the keys that some of the commands read.
+_LUA_SETUP: Final = (
+    "redis.call('hset', 'h', 'f', 1) redis.call('sadd', 's', 'm') "
+    "redis.call('zadd', 'z', 1.5, 'm') redis.call('set', 'k', 'v') "
+)
 CONVERSION_CASES: Final = [
     ScriptCase(
         f"conversion: {command} in RESP{protocol}",

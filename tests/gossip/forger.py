@@ -8,7 +8,7 @@ from clustrio.gossip.inputs import LinkAccepted, MessageReceived
 from clustrio.gossip.wire import decode_untrusted, encode
 from clustrio.slots.history import NO_TIP, START_COUNT_MAX, Tip
 
-from .harness import SimNode, World, id_of
+from ..support.gossip_world import SimNode, World, id_of
 
 T = TypeVar("T")
 

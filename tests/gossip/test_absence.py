@@ -9,7 +9,7 @@ from clustrio.gossip.failover_state import Phase
 from clustrio.gossip.outputs import ClusterStateChanged, PhaseChanged
 from clustrio.gossip.reasons import LinkCloseReason
 
-from .harness import World, id_of
+from ..support.gossip_world import World, id_of
 
 TIMEOUT_MS = 2_000
 

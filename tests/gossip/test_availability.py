@@ -8,7 +8,7 @@ from clustrio.gossip.events import AssertionFailed
 from clustrio.gossip.failover_state import Phase
 from clustrio.gossip.outputs import PhaseChanged, StartHistoryBranch
 
-from .harness import SimNode, World
+from ..support.gossip_world import SimNode, World
 
 TIMEOUT_MS = 1_000
 

@@ -10,7 +10,7 @@ from clustrio.gossip.state import bitmap_to_mask, mask_to_bitmap
 from clustrio.tools.laboratory.sim.bug_injection import inject_bugs, skip_assertions
 from clustrio.tools.laboratory.sim.bugs import BUGS
 
-from .harness import SimNode, World, header, id_of
+from ..support.gossip_world import SimNode, World, header, id_of
 
 TIMEOUT_MS = 1_000
 

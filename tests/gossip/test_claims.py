@@ -8,7 +8,7 @@ from clustrio.gossip.messages import Ping, Update
 from clustrio.gossip.outputs import DeleteKeys, SlotOwnerChanged
 from clustrio.gossip.state import bitmap_to_mask, mask_to_bitmap
 
-from .harness import SimNode, World, header, id_of
+from ..support.gossip_world import SimNode, World, header, id_of
 
 
 def receive_claim(sim: SimNode, sender: str, mask: int, config_epoch: int, **more: object) -> None:

@@ -6,7 +6,7 @@ from clustrio.gossip import command_handlers, commands
 from clustrio.gossip.messages import Publish
 from clustrio.gossip.outputs import DeliverPublish, FlushData, OpenSlotsChanged
 
-from .harness import World, id_of
+from ..support.gossip_world import World, id_of
 
 A, B, D, X = (id_of(name) for name in "ABDX")
 

@@ -9,7 +9,7 @@ from clustrio.gossip import core, inputs, messages
 from clustrio.gossip.messages import Ping, Pong
 from clustrio.gossip.outputs import Close, Connect, Outputs
 
-from .harness import World, header, id_of
+from ..support.gossip_world import World, header, id_of
 
 
 def test_gossip_output_fields_are_declared_in_execution_order() -> None:

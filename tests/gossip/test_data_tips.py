@@ -9,7 +9,7 @@ from clustrio.gossip.packets import broadcast_pong
 from clustrio.gossip.wire import BadPacket, BadPacketReason, decode_untrusted, encode
 from clustrio.slots.history import NO_TIP, OPEN_OFFSET, START_COUNT_MAX, Tip
 
-from .harness import SimNode, World, header
+from ..support.gossip_world import SimNode, World, header
 
 #: The body of the extension for `Tip(1, 2, 3, "0123456789abcdef")` from a connected replica.
 DATA_TIP_BODY = bytes.fromhex(

@@ -5,7 +5,7 @@ from clustrio.gossip.inputs import MessageReceived
 from clustrio.gossip.messages import NodeFlag, ShardMessage
 from clustrio.gossip.outputs import DeliverShardMessage
 
-from .harness import World, id_of
+from ..support.gossip_world import World, id_of
 
 ALL_SLOTS_MASK = (1 << 16_384) - 1
 

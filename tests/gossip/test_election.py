@@ -14,7 +14,7 @@ from clustrio.gossip.messages import (
 )
 from clustrio.gossip.outputs import PauseWrites, UnpauseWrites
 
-from .harness import World, header, id_of
+from ..support.gossip_world import World, header, id_of
 
 
 def test_election_quorum_does_not_shrink_when_primary_steps_down() -> None:

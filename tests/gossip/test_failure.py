@@ -8,7 +8,7 @@ from clustrio.gossip.inputs import MessageReceived, PartialMessageReceived, Wall
 from clustrio.gossip.messages import Fail, Message, MessageFlag, NodeFlag, Ping, Pong
 from clustrio.gossip.reasons import LinkCloseReason
 
-from .harness import SimNode, World, header, id_of
+from ..support.gossip_world import SimNode, World, header, id_of
 
 NODE_TIMEOUT_MS = 2_000
 

@@ -9,7 +9,7 @@ import pytest
 
 from clustrio.gossip import events
 
-from .harness import World
+from ..support.gossip_world import World
 
 NODE_TIMEOUT_MS = 2_000
 

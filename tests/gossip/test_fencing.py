@@ -6,7 +6,7 @@ from clustrio.gossip import events, messages
 from clustrio.gossip.commands import Failover
 from clustrio.gossip.outputs import BecomeReplica, PhaseChanged
 
-from .harness import World
+from ..support.gossip_world import World
 
 NODE_TIMEOUT_MS = 4_000
 WRITES_HELD_EVENT = events.WritesHeld(True)

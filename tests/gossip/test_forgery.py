@@ -11,8 +11,8 @@ from clustrio.gossip.inputs import LinkAccepted, MessageReceived
 from clustrio.gossip.messages import Ping
 from clustrio.gossip.nodes_conf import decode_nodes_conf, encode_nodes_conf
 
+from ..support.gossip_world import SimNode, World, header
 from .forger import PacketForger
-from .harness import SimNode, World, header
 
 FORGED_PACKET_COUNT = 60
 HUGE_EPOCH = 1 << 62

@@ -9,7 +9,7 @@ from clustrio.gossip.messages import GossipEntry, Meet, MessageType, NodeFlag, P
 from clustrio.gossip.outputs import NodeIdChanged
 from clustrio.gossip.state import Node
 
-from .harness import World, header, id_of
+from ..support.gossip_world import World, header, id_of
 
 
 @pytest.mark.parametrize(

@@ -11,7 +11,7 @@ from clustrio.gossip.outputs import ClusterStateChanged
 from clustrio.gossip.reasons import UnhealthyReason
 from clustrio.slots.hashing import SLOT_COUNT
 
-from .harness import World
+from ..support.gossip_world import World
 
 
 def as_redis_message(message: Message) -> Message:

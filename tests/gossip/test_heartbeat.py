@@ -13,7 +13,7 @@ from clustrio.gossip.packets import gossip_section
 from clustrio.gossip.state import ClusterState, Link, Node
 from clustrio.gossip.turn import GossipTurn
 
-from .harness import World, id_of
+from ..support.gossip_world import World, id_of
 
 
 def make_turn_with_peers(count: int, **options: object) -> GossipTurn:

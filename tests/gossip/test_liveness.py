@@ -13,7 +13,7 @@ from clustrio.gossip.liveness import (
 )
 from clustrio.gossip.messages import GossipEntry, NodeFlag
 
-from .harness import World
+from ..support.gossip_world import World
 
 NOW_S = 1_700_000_000
 

@@ -9,7 +9,7 @@ from clustrio.gossip.core import GossipCore
 from clustrio.gossip.nodes_conf import decode_nodes_conf, encode_nodes_conf
 from clustrio.gossip.outputs import OpenSlotsChanged
 
-from .harness import SimNode, World, id_of
+from ..support.gossip_world import SimNode, World, id_of
 
 SLOT = 5
 

@@ -11,7 +11,7 @@ from clustrio.gossip.planner.consent import ConsentPromise
 from clustrio.gossip.wire import decode_untrusted, encode
 from clustrio.slots.history import NO_TIP, Tip
 
-from .harness import World, id_of
+from ..support.gossip_world import World, id_of
 
 SILENT_NODE_ID = "a" * 40
 

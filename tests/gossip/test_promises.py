@@ -10,7 +10,7 @@ from clustrio.gossip.commands import Failover
 from clustrio.gossip.promises import rejoin_delay_ms
 from clustrio.gossip.reasons import VoteRefusal
 
-from .harness import SimNode, World, id_of
+from ..support.gossip_world import SimNode, World, id_of
 
 NODE_TIMEOUT_MS = 2_000
 

@@ -7,7 +7,7 @@ from clustrio.gossip.events import BecameReplica
 from clustrio.gossip.messages import NodeFlag
 from clustrio.gossip.reasons import RoleChangeReason
 
-from .harness import World, id_of
+from ..support.gossip_world import World, id_of
 
 
 @pytest.mark.parametrize(

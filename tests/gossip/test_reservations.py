@@ -18,7 +18,7 @@ from clustrio.gossip.messages import (
 )
 from clustrio.gossip.packets import broadcast_pong
 
-from .harness import SimNode, World, id_of
+from ..support.gossip_world import SimNode, World, id_of
 
 NODE_TIMEOUT_MS = 1000
 

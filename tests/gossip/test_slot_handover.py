@@ -8,7 +8,7 @@ from clustrio.gossip import commands, epoch_reservations
 from clustrio.gossip.messages import Pong
 from clustrio.gossip.outputs import DeleteKeys
 
-from .harness import SimNode, World, id_of
+from ..support.gossip_world import SimNode, World, id_of
 
 SLOTS = tuple(range(100))
 SLOTS_MASK = (1 << 100) - 1

@@ -11,7 +11,7 @@ from clustrio.gossip.invariants import BrokenInvariant, check_all
 from clustrio.gossip.messages import NodeFlag
 from clustrio.gossip.state import ClusterState, Link, Node, bitmap_to_mask, mask_to_bitmap, slots_in
 
-from .harness import World, id_of
+from ..support.gossip_world import World, id_of
 
 SLOT_SETS = st.sets(st.integers(0, 16_383), max_size=50)
 

@@ -13,7 +13,7 @@ from clustrio.gossip.nodes_conf import StoredCluster, decode_nodes_conf, encode_
 from clustrio.gossip.outputs import BecomeReplica, OpenSlotsChanged, SlotOwnerChanged
 from clustrio.gossip.storage import load_state
 
-from .harness import SimNode, World, id_of
+from ..support.gossip_world import SimNode, World, id_of
 
 
 def without_times(stored: StoredCluster) -> StoredCluster:

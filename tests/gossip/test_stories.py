@@ -11,7 +11,7 @@ import pytest
 
 from clustrio.gossip import events, reasons
 
-from .stories import STORY_DIRECTORY, is_rewriting, run_story_file
+from ..support.gossip_stories import STORY_DIRECTORY, is_rewriting, run_story_file
 
 SCENARIO_FILES = sorted(STORY_DIRECTORY.glob("*.txt"))
 REASONS = [

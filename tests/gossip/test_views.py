@@ -7,7 +7,7 @@ import pytest
 from clustrio.gossip import views
 from clustrio.gossip.outputs import EndpointType
 
-from .harness import World, id_of
+from ..support.gossip_world import World, id_of
 
 A, B, C, D = (id_of(name) for name in "ABCD")
 

@@ -7,10 +7,10 @@ from collections.abc import Iterator, Sequence
 import pytest
 
 from clustrio.tools.common.wire import CallError
+from clustrio.tools.dev.workloads.redis_py import redis_py_workload
 from clustrio.tools.local.bootstrap import running, wait_for_agreement
 from clustrio.tools.local.node import Node
 
-from ..cluster.load import CheckedLoad
 from ..support.engines import REDIS_8_8
 from ..support.servers import client_of
 from ..support.slot_moves import (
@@ -103,7 +103,7 @@ def test_redis_cli_8_10_reshard_sequence_succeeds_under_load() -> None:
         for node in nodes:
             version = tuple(map(int, node.info("server")["redis_version"].split(".")))
             assert version >= (8, 4, 0)
-        with CheckedLoad(target.port) as load:
+        with redis_py_workload(target.port) as load:
             for source, slot_bounds in ((nodes[0], (0, 499, 1000, 1499)), (nodes[1], (6000, 6999))):
                 load.wait_for_more()
                 import_like_redis_cli(source, target, *slot_bounds)
@@ -111,6 +111,7 @@ def test_redis_cli_8_10_reshard_sequence_succeeds_under_load() -> None:
             load.wait_for_more()
         wait_for_agreement(nodes)
         check_filled_keys(target, 2000)
+        load.verify()
 
         # The target reports why the source refuses, and retries until the obstacle is gone.
         source = nodes[0]

@@ -15,12 +15,12 @@ import pytest
 from clustrio.node.config import Config
 from clustrio.node.config.syntax import quote_arg
 from clustrio.slots.hashing import key_slot
+from clustrio.tools.dev.workloads.redis_py import redis_py_workload
 from clustrio.tools.local.bootstrap import form_cluster, running, wait_for_agreement
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.server_process import REDIS
 from clustrio.tools.local.views import DEFAULT_WAIT_TIMEOUT_S, wait_until
 
-from ..cluster.load import CheckedLoad
 from ..support import slot_moves
 from ..support.engines import NEWEST_ENGINES, REDIS_8_8, VALKEY_9_1, Engine
 from ..support.raw import RawClient
@@ -320,14 +320,14 @@ def test_atomic_slot_migration_works_to_and_from_valkey(engine: Engine) -> None:
         )
         assert contents_of_slot(ours) == before
         ours.call("CONFIG", "SET", "cluster-slot-migration-write-pause-timeout", 10_000)
-        with CheckedLoad(ours.port) as load:
+        with redis_py_workload(ours.port) as load:
             for source, target in ((ours, theirs), (theirs, ours)):
                 job = slot_moves.migrate_slot_range(source, target, 0, 1999)
                 assert (job["operation"], job["message"]) == ("EXPORT", "")
                 assert contents_of_slot(target) == before
                 wait_for_agreement(nodes)
         assert load.count
-        load.check_everything()
+        load.verify()
         slot_moves.check_filled_keys(ours, 5000)
         for primary, replica in ((ours, our_replica), (theirs, replica_of_theirs)):
             wait_until(

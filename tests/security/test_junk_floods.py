@@ -27,8 +27,8 @@ from ..support.platforms import is_readable
 from ..support.raw import RawClient, encode_command, simple
 from ..support.servers import client_of, start_clustrio
 from ..support.tls import Certificates, connect, running_tls_server
-from ..support.trio_server import send_and_receive, wait_until
-from ..support.waiting import wait_for
+from ..support.trio_server import send_and_receive
+from ..support.waiting import wait_for, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.posix]
 

@@ -1,6 +1,5 @@
 """Sample data histories, and the replication handshake that exchanges them."""
 
-from clustrio.node.data.propagation import encode_command
 from clustrio.node.persistence.stored_history import HistoryRecord
 from clustrio.node.replication.replica import Handshake, HandshakeStep, ReplicaInfo
 from clustrio.slots.history import OPEN_OFFSET, START_COUNT_MAX, TIPS_MAX, History, Tip

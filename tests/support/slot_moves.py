@@ -3,10 +3,10 @@
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from clustrio.tools.dev.workloads.redis_py import connect
 from clustrio.tools.local.node import Node
 from clustrio.tools.local.views import wait_until
 
-from ..cluster.load import connect
 from .servers import client_of
 
 FINAL_JOB_STATES: Final = ("success", "failed", "cancelled")

@@ -1,6 +1,6 @@
 """A real server that runs in the test's own trio event loop, and helpers to talk to it."""
 
-from collections.abc import AsyncIterator, Callable
+from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
 
@@ -71,15 +71,6 @@ async def send_and_receive(stream: trio.abc.Stream, data: bytes, length: int) ->
         while len(reply) < length and (chunk := await stream.receive_some()):
             reply += chunk
     return bytes(reply)
-
-
-async def wait_until(condition: Callable[[], bool]) -> None:
-    """Poll until `condition` returns true."""
-    with trio.fail_after(120):
-        while True:
-            if condition():
-                return
-            await trio.sleep(0.01)
 
 
 async def config_set(stream: trio.SocketStream, *args: str) -> bytes:

@@ -4,6 +4,9 @@ import time
 from collections.abc import Callable
 from typing import Final
 
+import trio
+import trio.testing
+
 from clustrio.tools.common.polling import sleep_after_poll
 
 #: Far longer than any operation takes, even on an overloaded machine. Only a failing test waits
@@ -26,3 +29,12 @@ def wait_for(condition: Callable[[], object], poll_s: float = _POLL_INTERVAL_S) 
             f"still not true after {GENEROUS_TIMEOUT_S:g} s"
         )
         sleep_after_poll(started_s, polled_s, poll_s)
+
+
+async def wait_until(condition: Callable[[], bool]) -> None:
+    """Poll until `condition` returns true."""
+    with trio.fail_after(120):
+        while True:
+            if condition():
+                return
+            await trio.sleep(0.01)

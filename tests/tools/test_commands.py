@@ -30,7 +30,6 @@ def test_python_m_clustrio_prints_version() -> None:
         (["cluster", "nodez"], "'nodes'"),
         (["chaos", "run", "smokee"], "'smoke'"),
         (["chaos", "rnu"], "'run'"),
-        (["down", "--nam", "x", "--al"], ""),
         (["status", "--jsno"], "'--json'"),
     ],
 )
@@ -41,9 +40,8 @@ def test_mistyped_subcommand_or_option_gets_suggestion(
         code = main(words)
     except SystemExit as exit_info:
         code = int(exit_info.code or 0)
-    if meant:
-        assert code == 2
-        assert f"Did you mean {meant}?" in capsys.readouterr().err
+    assert code == 2
+    assert f"Did you mean {meant}?" in capsys.readouterr().err
 
 
 def test_did_you_mean_is_empty_without_close_match() -> None:

@@ -1,4 +1,4 @@
-"""Stories of durable shards, written like those of `tests/gossip/stories.py`.
+"""Stories of durable shards, written like those of `support/gossip_stories.py`.
 
 shards 3 2 [witness=yes] [spares=1] [option=value ...]   shards a, b, ... with nodes a0, a1, ...
 write a0 KEY, read a0 KEY      a client sends a request; `run` prints the reply

@@ -11,7 +11,7 @@ from clustrio.tools.laboratory.sim.durable.run import Run
 from clustrio.tools.laboratory.sim.durable.swarm import draw_options
 from clustrio.tools.laboratory.sim.verdict import Verdict
 
-from ..stories import STORY_DIRECTORY, rerun_story
+from ...support.gossip_stories import STORY_DIRECTORY, rerun_story
 from .stories import Story
 
 CANARY_BUGS = (

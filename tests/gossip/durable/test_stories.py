@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ..stories import STORY_DIRECTORY, is_rewriting, rerun_story
+from ...support.gossip_stories import STORY_DIRECTORY, is_rewriting, rerun_story
 from .stories import Story
 
 STORIES = sorted((STORY_DIRECTORY.parent / "durable").glob("*.txt"))

@@ -28,7 +28,8 @@ from clustrio.tools.local.ports import reserve_port
 
 from ...support import trio_server
 from ...support.tls import Certificates, connect, running_tls_server
-from ...support.trio_server import send_and_receive, wait_until
+from ...support.trio_server import send_and_receive
+from ...support.waiting import wait_until
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,7 @@ move.
 By default 2,000 slots with 40,000 keys move, so that a move lasts long enough for a meaningful p99.
 In a move of a tenth of a second, the two moments at which nodes.conf has to reach the disk would
 already be one percent of all requests. Finally, the slots move there and back once more under
-redis-py's cluster client, which checks every reply.
+redis-py's cluster client. Both clients check every reply.
 """
 
 import argparse
@@ -18,22 +18,20 @@ import re
 import statistics
 import subprocess
 import sys
-import threading
 import time
 from collections.abc import Callable, Sequence
-from random import Random
-from typing import Any, Final
+from functools import partial
+from typing import Final
 
 from attrs import define, field
 
-from ....node.client.exchange import ClusterRequest, Done, Send
-from ....node.client.topology import Topology
-from ....slots.hashing import hash_tag_for_slot, key_slot
-from ...common.wire import RespConnection, connect
+from ....slots.hashing import hash_tag_for_slot
 from ...local.bootstrap import running, wait_for_agreement
 from ...local.errors import LocalServerError
 from ...local.node import Node
-from ...local.shape import HOST
+from ..workloads.checked import CheckedWorkload, PrivateStrings
+from ..workloads.clients import Client, NonRetryingClient
+from ..workloads.redis_py import RedisPyClient
 from .measure import require_program
 
 _PAUSE_LOG_PATTERN: Final = re.compile(r"paused for ([0-9.]+) ms")
@@ -87,101 +85,6 @@ def _percentile(values: list[float], percent: int) -> float:
         return 0.0
     ordered = sorted(values)
     return ordered[min(len(ordered) - 1, len(ordered) * percent // 100)]
-
-
-class TimedClient:
-    """A client in a thread; `samples_ms` contains the time of each request."""
-
-    def __init__(self, tags: Sequence[str]) -> None:
-        self._tags = tags
-        self._should_stop = threading.Event()
-        self.samples_ms: list[float] = []
-        self.errors = 0
-        self._thread = threading.Thread(target=self._run, daemon=True)
-        self._thread.start()
-
-    def take(self) -> list[float]:
-        """Return the samples collected since the last call."""
-        samples, self.samples_ms = self.samples_ms, []
-        return samples
-
-    def close(self) -> None:
-        self._should_stop.set()
-        self._thread.join()
-        self.disconnect()
-
-    def disconnect(self) -> None:
-        """Close all connections."""
-
-    def request(self, tag: str, key: str, value: str | None) -> None:
-        """Send a SET if there is a value, otherwise a GET."""
-
-    def _run(self) -> None:
-        rng = Random(1)
-        while not self._should_stop.is_set():
-            tag = self._tags[rng.randrange(len(self._tags))]
-            key = f"{{{tag}}}{rng.randrange(10)}"
-            value = f"{rng.random():x<100}" if rng.random() < 0.5 else None
-            started_s = time.perf_counter()
-            self.request(tag, key, value)
-            self.samples_ms.append((time.perf_counter() - started_s) * 1000)
-
-
-class LightweightClient(TimedClient):
-    """A client with little overhead, so that it measures the time of the servers."""
-
-    def __init__(self, nodes: Sequence[Node], tags: Sequence[str]) -> None:
-        self._wires = {
-            node.port: RespConnection(connect(HOST, node.port, _TIMEOUT_S)) for node in nodes
-        }
-        self._topology = Topology([(HOST, nodes[0].port)])
-        super().__init__(tags)
-
-    def disconnect(self) -> None:
-        for wire in self._wires.values():
-            wire.close()
-
-    def request(self, tag: str, key: str, value: str | None) -> None:
-        args = ("GET", key) if value is None else ("SET", key, value)
-        exchange = ClusterRequest(
-            self._topology, key_slot(tag.encode()), args, retries_only_redirects=True
-        )
-        while isinstance(send := exchange.step, Send):
-            wire = self._wires[send.address.port]
-            wire.send(*send.commands)
-            exchange.answered([wire.read() for _ in send.commands])
-        assert isinstance(exchange.step, Done)
-        self.errors += isinstance(exchange.step.replies[0], Exception)
-
-
-class RedisPyClient(TimedClient):
-    """The cluster client of redis-py; all replies are checked."""
-
-    def __init__(self, node: Node, tags: Sequence[str]) -> None:
-        from redis.cluster import RedisCluster
-        from redis.exceptions import RedisError
-
-        make: Any = RedisCluster
-        self._client: Any = make(host="127.0.0.1", port=node.port)
-        self._error_class = RedisError
-        self._written: dict[str, str] = {}
-        super().__init__(tags)
-
-    def disconnect(self) -> None:
-        self._client.close()
-
-    def request(self, tag: str, key: str, value: str | None) -> None:
-        try:
-            if value is not None:
-                is_right = self._client.set(key, value)
-                self._written[key] = value
-            else:
-                seen = self._client.get(key)
-                expected = self._written.get(key)
-                is_right = expected is None or (seen is not None and seen.decode() == expected)
-        except self._error_class:
-            is_right = False
-        self.errors += not is_right
 
 
 def fill(node: Node, tags: Sequence[str], per_slot: int, value_bytes: int) -> int:
@@ -242,7 +145,7 @@ def measure(
         probed_tags = [*tags[:: max(1, len(tags) // 50)], *resident]
         seconds, idle_ms, busy_ms = result.seconds, result.idle_ms, result.busy_ms
         result.errors = _migrate_under_load(
-            LightweightClient(nodes, probed_tags),
+            _workload(partial(NonRetryingClient, nodes, _TIMEOUT_S), probed_tags, "light"),
             nodes,
             move,
             slots,
@@ -251,14 +154,18 @@ def measure(
         )
         result.pauses_ms = [pause for node in nodes for pause in logged_pauses_ms(node)]
         library_samples: Samples = ([], result.library_idle_ms, result.library_busy_ms)
-        result.errors += _migrate_under_load(
-            RedisPyClient(nodes[0], probed_tags), nodes, move, slots, 2, library_samples
-        )
+        workload = _workload(partial(RedisPyClient, nodes[0].port), probed_tags, "library")
+        result.errors += _migrate_under_load(workload, nodes, move, slots, 2, library_samples)
     return result, byte_count
 
 
+def _workload(connect: Callable[[], Client], tags: Sequence[str], name: str) -> CheckedWorkload:
+    strings = PrivateStrings([f"{{{tag}}}{name}" for tag in tags], keys_per_prefix=10)
+    return CheckedWorkload(strings, connect, threads=1)
+
+
 def _migrate_under_load(
-    load: TimedClient,
+    workload: CheckedWorkload,
     nodes: Sequence[Node],
     move: SlotMover,
     slots: range,
@@ -267,21 +174,19 @@ def _migrate_under_load(
 ) -> int:
     """Move slots back and forth under load, record the times, and return the error count."""
     seconds, idle_ms, busy_ms = samples
-    try:
+    with workload:
         for turn in range(moves):
             ends = (nodes[0], nodes[2]) if turn % 2 == 0 else (nodes[2], nodes[0])
             time.sleep(_SETTLE_S)
-            load.take()
+            first_idle = workload.count
             time.sleep(_IDLE_S)
-            idle_ms += load.take()
-            started_s = time.perf_counter()
+            first_busy, started_s = workload.count, time.perf_counter()
             move(*ends, slots)
             seconds.append(time.perf_counter() - started_s)
-            busy_ms += load.take()
+            busy_ms += [1000 * each for each in workload.latencies_s[first_busy:]]
+            idle_ms += [1000 * each for each in workload.latencies_s[first_idle:first_busy]]
             wait_for_agreement(nodes)
-    finally:
-        load.close()
-    return load.errors
+    return len(workload.failures or workload.find_differences())
 
 
 def _print_table(rows: dict[str, dict[str, float]], goals: dict[str, tuple[float, bool]]) -> None:

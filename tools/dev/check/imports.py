@@ -97,6 +97,8 @@ _ALLOWED_CORE_IMPORTS: Final = (
     "clustrio.node.core.merge_registers",
 )
 _TESTS_PACKAGE: Final = "clustrio.tests"
+_TEST_SUPPORT_PACKAGE: Final = "clustrio.tests.support"
+_BENCHMARKS_PACKAGE: Final = "clustrio.tools.dev.bench"
 _ALLOWED_ROOT_FILES: Final = frozenset({"__init__.py", "__main__.py", "setup.py"})
 _BUILT_IN_EXTENSIONS_DIRECTORY: Final = "node/modules/"
 #: Imports that are not allowed anywhere.
@@ -236,6 +238,22 @@ def built_in_modules(source: SourceFile) -> Iterator[Violation]:
             yield Violation(
                 source.path, line, f"imports {name}: use clustrio.extension, or improve it"
             )
+
+
+def shared_test_code(source: SourceFile) -> Iterator[Violation]:
+    """Report tests that import from another test directory, or from benchmarks they don't test."""
+    if not source.path.startswith("tests/"):
+        return
+    path = PurePosixPath(source.path)
+    package = ".".join(["clustrio", *path.parent.parts])
+    for line, name in imports_of(source, with_types=True):
+        # The name is either a module of the package, or is defined in one.
+        is_local = package in (name.rsplit(".", 1)[0], name.rsplit(".", 2)[0])
+        is_shared = is_name_under(name, _TEST_SUPPORT_PACKAGE)
+        if is_name_under(name, _TESTS_PACKAGE) and not (is_local or is_shared):
+            yield Violation(source.path, line, f"imports {name}: move it to tests/support/")
+        elif is_name_under(name, _BENCHMARKS_PACKAGE) and not path.match("test_*bench.py"):
+            yield Violation(source.path, line, f"imports {name}: move it to tools/dev/workloads/")
 
 
 def banned_imports(source: SourceFile) -> Iterator[Violation]:

@@ -25,6 +25,7 @@ from .imports import (
     layers,
     purity,
     rooted,
+    shared_test_code,
 )
 from .platform_rules import platform_checks, system_calls
 from .sources import SourceFile, Violation, read_sources, walk
@@ -234,6 +235,7 @@ LINT_RULES: Final[Sequence[LintRule]] = (
     platform_checks,
     system_calls,
     built_in_modules,
+    shared_test_code,
     banned_imports,
     rooted,
     banned_names,

@@ -1,8 +1,8 @@
 """Measure the miss ratio of each eviction policy, in percent.
 
 Each request reads a key and writes it after a miss. The first request for a key counts as a miss.
-A trace is either a file (see `traces.py` for the format) or the name of a synthetic trace. By
-default, all synthetic traces run. Requires Linux and a C compiler.
+A trace is either a file (see `workloads/traces.py` for the format) or the name of a synthetic
+trace. By default, all synthetic traces run. Requires Linux and a C compiler.
 """
 
 import argparse

@@ -32,7 +32,7 @@ from clustrio.gossip.messages import MessageFlag, NodeFlag, format_slots
 from clustrio.gossip.nodes_conf import format_flags
 from clustrio.gossip.state import mask_to_bitmap
 
-from .harness import SimNode, World, header, id_of
+from .gossip_world import SimNode, World, header, id_of
 
 STORY_DIRECTORY = Path(__file__).parent.parent / "data" / "gossip"
 HIDDEN_EVENTS = (
