@@ -139,7 +139,8 @@ def test_command_docs_include_every_option_that_redis_documents(pair: ServerPair
 
 
 def test_object_encoding_of_strings_matches_redis(pair: ServerPair) -> None:
-    # Generated runs treat all string encodings as equivalent; see `agreement.py`.
+    # Generated runs treat all string encodings as equivalent.
+    # See `support/generation/agreement.py`.
     values = [
         *STRING_VALUES,
         *(b"%d" % (sign * 10**size) for size in range(20) for sign in (1, -1)),
