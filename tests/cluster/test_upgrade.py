@@ -11,9 +11,12 @@ from pathlib import Path
 import pytest
 
 from clustrio import LocalCluster
-from clustrio.tools.dev.bench.restarts import DURABLE_OPTIONS, NON_DURABLE_OPTIONS, rolling_restart
-
-from .load import connect
+from clustrio.tools.dev.workloads.redis_py import connect
+from clustrio.tools.dev.workloads.rolling_restart import (
+    DURABLE_OPTIONS,
+    NON_DURABLE_OPTIONS,
+    rolling_restart,
+)
 
 pytestmark = pytest.mark.slow
 
