@@ -12,8 +12,15 @@ import pytest
 
 from clustrio.tools.local.cluster import LocalCluster
 
+from ..support.admin_commands import (
+    assert_keys_intact,
+    call_once,
+    new_cluster,
+    run_admin,
+    slot_of,
+    write_keys,
+)
 from ..support.servers import ServerProcess
-from .shell import assert_keys_intact, call_once, new_cluster, run_admin, slot_of, write_keys
 
 _VALKEY_COMMAND = ("valkey-server",)
 
@@ -23,7 +30,7 @@ pytestmark = [
 ]
 
 
-@pytest.fixture(params=["valkey", "mixed-valkey"])
+@pytest.fixture(params=[pytest.param("valkey", marks=pytest.mark.nightly), "mixed-valkey"])
 def cluster(request: pytest.FixtureRequest) -> Iterator[LocalCluster]:
     with new_cluster(request.param, 3, 1, node_timeout_ms=8000) as cluster:
         yield cluster

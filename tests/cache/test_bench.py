@@ -5,10 +5,10 @@ import pytest
 
 from clustrio.tools.dev.bench.cache import measure_stampede, takeover
 from clustrio.tools.dev.bench.cache_faults import measure_fencing, measure_lost_writes
-from clustrio.tools.dev.bench.cache_libraries import LIBRARIES
 from clustrio.tools.dev.bench.cache_locks import measure_lock_handover
+from clustrio.tools.dev.workloads.cache_libraries import LIBRARIES
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
 
 def test_stampede_benchmark_counts_one_load_for_all_clients() -> None:

@@ -8,7 +8,7 @@ import pytest
 
 from clustrio.tools.dev.bench.limit.__main__ import main
 from clustrio.tools.dev.bench.limit.latency import latencies_in_stall
-from clustrio.tools.dev.bench.limit.trial import MetricGoal
+from clustrio.tools.dev.workloads.memory.trial import MetricGoal
 
 from ..support.platforms import IS_LINUX
 
@@ -26,6 +26,7 @@ def test_limit_benchmark_evaluates_absolute_and_relative_goals() -> None:
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.skipif(not IS_LINUX, reason="reads /proc")
 def test_limit_benchmark_run_reports_memory_and_latency(capsys: pytest.CaptureFixture[str]) -> None:
     scale = ["--maxmemory", "4", "--keys", "2000", "--seconds", "0.2"]

@@ -41,6 +41,7 @@ def test_large_cluster_recovers_from_zone_loss_with_little_planner_traffic() -> 
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("name", BUGS)
 def test_planner_simulation_detects_injected_bug(name: str) -> None:
     hunt = BUG_SEARCHES[BUGS[name]]

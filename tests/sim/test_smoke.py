@@ -91,6 +91,7 @@ def test_replica_votes_let_cluster_with_one_or_two_shards_fail_over(
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 def test_simulator_detects_injected_double_vote_in_single_shard_cluster() -> None:
     """The checkers also detect an injected bug in a cluster in which the replicas vote."""
     fixed = {"primary_count": 1, "node_count": 5, "replicas_vote": True}

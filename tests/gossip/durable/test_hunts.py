@@ -11,7 +11,7 @@ from clustrio.tools.laboratory.sim.durable.run import Run
 from clustrio.tools.laboratory.sim.durable.swarm import draw_options
 from clustrio.tools.laboratory.sim.verdict import Verdict
 
-from ..stories import STORY_DIRECTORY, rerun_story
+from ...support.gossip_stories import STORY_DIRECTORY, rerun_story
 from .stories import Story
 
 CANARY_BUGS = (
@@ -49,6 +49,7 @@ def test_simulated_rolling_restart_of_durable_shard_stalls_no_requests() -> None
 
 
 @pytest.mark.slow
+@pytest.mark.nightly
 @pytest.mark.parametrize("bug", CANARY_BUGS)
 def test_durable_simulation_finds_injected_bug_within_seed_budget(bug: str) -> None:
     hunt = HUNTS[bug]

@@ -10,6 +10,7 @@ from typing import Any
 
 import pytest
 
+from clustrio.gossip.members import forget_node
 from clustrio.tools.laboratory.sim.bug_injection import inject_bugs
 from clustrio.tools.laboratory.sim.nodes.cli import BUGS
 from clustrio.tools.laboratory.sim.nodes.cluster import CLASSIC_DIRECTIVES, Cluster
@@ -44,6 +45,14 @@ class SimulatedClusterFactory:
 @pytest.fixture
 def simulate(seed: int) -> SimulatedClusterFactory:
     return SimulatedClusterFactory(seed)
+
+
+@pytest.fixture
+def short_ban(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Ban forgotten nodes for ten seconds, because simulating the usual minute is expensive."""
+    defaults = forget_node.__kwdefaults__ or {}
+    (name,) = defaults
+    monkeypatch.setitem(defaults, name, 10_000)
 
 
 def pytest_itemcollected(item: pytest.Item) -> None:

@@ -23,6 +23,7 @@ from .imports import (
     check_layers,
     check_purity,
     check_root_modules,
+    check_shared_test_code,
     imports_of,
     is_name_under,
 )
@@ -234,6 +235,7 @@ LINT_RULES: Final[Sequence[LintRule]] = (
     check_platform_dependencies,
     check_system_calls,
     check_built_in_extension_imports,
+    check_shared_test_code,
     check_banned_imports,
     check_root_modules,
     check_banned_names,
