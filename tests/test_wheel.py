@@ -11,6 +11,8 @@ from pathlib import Path, PurePosixPath
 
 import pytest
 
+from clustrio.tools.dev.release.man_page import MAN_PAGE_PATH, write_man_page
+
 ROOT = Path(__file__).resolve().parents[1]
 #: Files with these suffixes aren't installed: they are documentation, or sources of the compiled
 #: core.
@@ -53,12 +55,13 @@ def tracked_files() -> set[str]:
 
 @pytest.fixture(scope="module")
 def archive(tracked_files: set[str], tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """The source distribution."""
+    """The source distribution, with the man page that `make release` adds."""
     # setuptools leaves files in the tree that it is given.
     tree = tmp_path_factory.mktemp("tree")
     for name in tracked_files:
         (tree / name).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy2(ROOT / name, tree / name)
+    write_man_page(tree)
     directory = tmp_path_factory.mktemp("archive")
     build = "import sys; from setuptools import build_meta; build_meta.build_sdist(sys.argv[1])"
     _run([sys.executable, "-c", build, directory], tree)
@@ -83,7 +86,7 @@ def _build_and_unpack_wheel(archive: Path, directory: Path) -> Path:
     return directory / "installed"
 
 
-def test_sdist_contains_exactly_files_tracked_by_git(
+def test_sdist_contains_exactly_tracked_files_and_man_page(
     archive: Path, tracked_files: set[str]
 ) -> None:
     with tarfile.open(archive) as packed:
@@ -91,7 +94,7 @@ def test_sdist_contains_exactly_files_tracked_by_git(
     generated = {
         name for name in names if name in GENERATED_FILES or name.startswith("clustrio.egg-info/")
     }
-    assert names - generated == tracked_files
+    assert names - generated == {*tracked_files, MAN_PAGE_PATH}
 
 
 def test_wheel_contains_all_package_files_and_runs_cluster(

@@ -13,7 +13,7 @@ from clustrio.tools.__main__ import SUBCOMMANDS, main
 from clustrio.tools.admin import cli as admin
 from clustrio.tools.common.parsing import did_you_mean
 from clustrio.tools.completion import SCRIPT_GENERATORS, build_completion_table
-from clustrio.tools.dev.gen.man_page import PAGE_PATH
+from clustrio.tools.dev.release.man_page import page_text
 
 
 def test_python_m_clustrio_prints_version() -> None:
@@ -105,7 +105,7 @@ def test_clustrio_help_shows_usage_of_nested_subcommand(capsys: pytest.CaptureFi
 
 @pytest.mark.skipif(shutil.which("man") is None, reason="there is no man")
 def test_man_page_renders_without_warnings() -> None:
-    command = ["man", "--warnings=w", "--local-file", str(PAGE_PATH)]
-    shown = subprocess.run(command, capture_output=True, text=True, check=True)
+    command = ["man", "--warnings=w", "--local-file", "-"]
+    shown = subprocess.run(command, input=page_text(), capture_output=True, text=True, check=True)
     assert "clustrio cluster reshard [options] [HOST:PORT ...]" in " ".join(shown.stdout.split())
     assert not shown.stderr
