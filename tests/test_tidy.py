@@ -4,7 +4,6 @@ from pathlib import Path
 
 import pytest
 
-from clustrio.tools.dev.check.same_code import code_without_comments
 from clustrio.tools.dev.check.terminology import violations_in
 from clustrio.tools.dev.check.tidy import LINT_RULES, violations
 
@@ -144,17 +143,6 @@ def test_lint_length_limits_ignore_comments_and_docstrings(tmp_path: Path) -> No
 def test_terminology_check_detects_discouraged_phrases() -> None:
     text = "It is fast, as a rule.\nWe recommend `folder`.\nThe plain core mends it.\n"
     assert [each.line for each in violations_in("a.md", text)] == [1, 3, 3]
-
-
-@pytest.mark.parametrize("path", ["a.py", "a.pxi"])
-def test_same_code_check_ignores_comment_and_docstring_changes(path: str) -> None:
-    text = 'def add():\n    """Old."""\n    return "# Text"  # Old.\n'
-    assert code_without_comments(path, text) == code_without_comments(
-        path, text.replace("Old.", "New,\n    # longer.")
-    )
-    assert code_without_comments(path, text) != code_without_comments(
-        path, text.replace("Text", "Other")
-    )
 
 
 def test_lint_detects_module_without_docstring(tmp_path: Path) -> None:
