@@ -235,12 +235,12 @@ lock: ## update the lock files after changing pyproject.toml (LOCK_ARGUMENTS=--u
 	@$(PYTHON) -m venv $(VENV)/uv
 	@$(VENV)/uv/bin/python -m pip --quiet --disable-pip-version-check install \
 		--require-hashes --requirement $(LOCKS)/uv.txt
-	@$(LOCK) $(LOCKS)/dev.txt pyproject.toml --extra all --extra dev
+	@$(LOCK) $(LOCKS)/dev.txt pyproject.toml --extra all --group dev
 	@$(LOCK) $(LOCKS)/all.txt --constraints $(LOCKS)/dev.txt pyproject.toml --extra all
 	@$(LOCK) $(LOCKS)/base.txt --constraints $(LOCKS)/dev.txt pyproject.toml
 	@$(call LISTED,["build-system"]["requires"]) | \
 		$(LOCK) $(LOCKS)/build.txt --constraints $(LOCKS)/dev.txt -
-	@$(call LISTED,["project"]["optional-dependencies"]["release"]) | $(LOCK) $(LOCKS)/release.txt -
+	@$(LOCK) $(LOCKS)/release.txt --group release
 	@$(LOCK) $(LOCKS)/langchain.txt --constraints $(LOCKS)/dev.txt --group langchain
 	@$(LOCK) $(LOCKS)/glide.txt --constraints $(LOCKS)/dev.txt --group glide
 	@$(LOCK) $(LOCKS)/capacity.txt --constraints $(LOCKS)/dev.txt --group capacity

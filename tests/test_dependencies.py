@@ -93,7 +93,7 @@ def test_all_extra_includes_every_extra_that_server_errors_suggest() -> None:
     suggested_extras = {
         name for text in texts for name in re.findall(r"install ['\"]clustrio\[(\w+)\]", text)
     }
-    for_users = EXTRAS.keys() - {"all", "dev", "release"}
+    for_users = EXTRAS.keys() - {"all"}
     assert suggested_extras <= for_users
     assert EXTRAS["all"] == [f"clustrio[{','.join(sorted(for_users))}]"]
     for name in ("Makefile", "tools/deploy/Dockerfile", "README.md", "docs/overrides/home.html"):

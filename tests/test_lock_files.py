@@ -17,13 +17,13 @@ LOCKS = ROOT / "tools/dev/locks"
 _PYPROJECT = tomllib.loads((ROOT / "pyproject.toml").read_text())
 _BASE_DEPENDENCIES = _PYPROJECT["project"]["dependencies"]
 _EXTRAS = _PYPROJECT["project"]["optional-dependencies"]
+_GROUPS = _PYPROJECT["dependency-groups"]
 _REQUIREMENTS_BY_LOCK_FILE = {
     "build": _PYPROJECT["build-system"]["requires"],
     "base": _BASE_DEPENDENCIES,
     "all": [*_BASE_DEPENDENCIES, *_EXTRAS["all"]],
-    "dev": [*_BASE_DEPENDENCIES, *_EXTRAS["all"], *_EXTRAS["dev"]],
-    "release": _EXTRAS["release"],
-    **_PYPROJECT["dependency-groups"],
+    **_GROUPS,
+    "dev": [*_BASE_DEPENDENCIES, *_EXTRAS["all"], *_GROUPS["dev"]],
 }
 _PIN_PATTERN = re.compile(r"([\w.-]+)==([\w.!+]+)( ; [^\\]+)?( \\ +--hash=sha256:[0-9a-f]{64})+")
 
