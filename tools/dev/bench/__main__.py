@@ -150,10 +150,6 @@ def _compare_all(
 
 def main(arguments: Sequence[str] | None = None) -> int:
     args = sys.argv[1:] if arguments is None else list(arguments)
-    if args[:1] == ["up"]:
-        from .readiness import main as measure_up
-
-        return measure_up(args[1:])
     options = _parse_args(args)
     options.rounds = options.rounds or (3 if options.quick else 5)
     commands = [tuple(shlex.split(text)) for text in options.server] or [
