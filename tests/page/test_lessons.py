@@ -8,7 +8,7 @@ from importlib import resources
 
 import pytest
 
-from clustrio.tools.laboratory.page.lessons import LESSONS, measure, story_of
+from clustrio.tools.dev.docs.simulator.lessons import LESSONS, measure, story_of
 
 
 @pytest.mark.parametrize(
@@ -54,7 +54,7 @@ def test_durable_lesson_events_match_its_measured_number() -> None:
 
 
 def test_every_lesson_on_page_has_measurement() -> None:
-    script = resources.files("clustrio.tools.laboratory.page").joinpath("simulated", "lessons.js")
+    script = resources.files("clustrio.tools.dev.docs.simulator").joinpath("static", "lessons.js")
     names = re.findall(r"name: '(\w+)'", script.read_text(encoding="utf-8"))
     assert names == list(LESSONS)
 
@@ -64,6 +64,7 @@ def test_browser_simulator_imports_without_compiled_packages() -> None:
     missing = ("crcmod", "lupa", "httptools", "setproctitle")
     script = (
         f"import sys; sys.modules.update(dict.fromkeys({missing}))\n"
-        "import clustrio.tools.laboratory.page.lessons, clustrio.tools.laboratory.page.session"
+        "import clustrio.tools.dev.docs.simulator.lessons\n"
+        "import clustrio.tools.dev.docs.simulator.session"
     )
     subprocess.run([sys.executable, "-c", script], env={"CLUSTRIO_PURE": "1"}, check=True)

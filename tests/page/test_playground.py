@@ -7,8 +7,8 @@ import json
 
 import pytest
 
-from clustrio.tools.laboratory.page.playground import Playground
-from clustrio.tools.laboratory.page.session import Replay
+from clustrio.tools.dev.docs.simulator.playground import Playground
+from clustrio.tools.dev.docs.simulator.session import Replay
 
 
 def event_kinds(events: list[dict[str, object]]) -> list[object]:

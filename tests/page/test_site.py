@@ -10,7 +10,7 @@ import pytest
 from clustrio.tools.dev.browser import CHROMIUM, Browser, serve_directory
 from clustrio.tools.dev.docs.__main__ import build_pages
 from clustrio.tools.dev.docs.check import check_in_browser, dead_links
-from clustrio.tools.laboratory.page.build import PYODIDE_FILES, build
+from clustrio.tools.dev.docs.simulator.build import PYODIDE_FILES, build
 from clustrio.tools.local.errors import LocalServerError
 
 pytestmark = [pytest.mark.slow, pytest.mark.timeout(600)]

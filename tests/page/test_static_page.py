@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from clustrio.tools.dev.browser import CHROMIUM, Browser, serve_directory
-from clustrio.tools.laboratory.page.build import PYODIDE_FILES, build
+from clustrio.tools.dev.docs.simulator.build import PYODIDE_FILES, build
 from clustrio.tools.local.errors import LocalServerError
 
 from .layout import VIEWPORTS, check_layout, select_node_with_keyboard

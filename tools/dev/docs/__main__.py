@@ -14,7 +14,6 @@ from itertools import chain
 from pathlib import Path
 from typing import Final
 
-from ...laboratory.page.build import build as build_simulator
 from .. import REPOSITORY_ROOT
 from ..browser import CHROMIUM
 from . import classes, commands
@@ -23,6 +22,7 @@ from .collect import collect_pages, collect_sources
 from .examples import transcripts
 from .reference import directives_page, shell_commands_page
 from .scenes import failover_steps_script
+from .simulator.build import build as build_simulator
 from .status import add_notices
 
 _SITE_DIRECTORY: Final = REPOSITORY_ROOT / "build" / "site"

@@ -10,8 +10,8 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
 
-from ...laboratory.page.build import fetch_npm_package
 from ..browser import Browser, serve_directory
+from .simulator.build import fetch_npm_package
 
 #: The accessibility checker.
 AXE_PACKAGE: Final = "axe-core@4.14.1"

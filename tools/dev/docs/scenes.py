@@ -5,7 +5,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from ...laboratory.page.build import record_scene
+from .simulator.build import record_scene
 
 #: For each scene: the simulator's link parameters and the caption.
 _SCENES: Final[Mapping[str, tuple[str, str]]] = {

@@ -1,3 +1,3 @@
-// Selects the event source. The static build replaces this file with `simulated/source.js`.
+// Selects the event source. The documentation's simulator replaces this file with its own.
 
 export { Live as Source } from './live.js';

@@ -2,7 +2,7 @@
 
 Each result is computed by the cluster core, the simulator or a small model; none is hard-coded.
 Results are deterministic, so that tests can check them and students can compare them. The questions
-and explanations are in `simulated/lessons.js`.
+and explanations are in `static/lessons.js`.
 """
 
 import heapq
@@ -13,14 +13,14 @@ from collections.abc import Callable, Mapping
 from functools import partial
 from typing import Final
 
-from ....node.data.clock import Clock
-from ....node.data.eviction_policies import EvictionPolicy
-from ....node.data.keyspace import Keyspace
-from ....slots.hashing import SLOT_COUNT, key_slot
-from ....slots.plan_moves import Primary, pick_slots
-from ....slots.slotset import SlotSet
-from ..sim.data import DataChange
-from ..sim.process import Process
+from .....node.data.clock import Clock
+from .....node.data.eviction_policies import EvictionPolicy
+from .....node.data.keyspace import Keyspace
+from .....slots.hashing import SLOT_COUNT, key_slot
+from .....slots.plan_moves import Primary, pick_slots
+from .....slots.slotset import SlotSet
+from ....laboratory.sim.data import DataChange
+from ....laboratory.sim.process import Process
 from .lost_writes_scenario import LostWritesScenario
 from .playground import Playground
 

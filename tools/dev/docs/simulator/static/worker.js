@@ -28,8 +28,8 @@ async function load() {
   const archive = await fetch(new URL('./clustrio.zip', import.meta.url));
   python.unpackArchive(await archive.arrayBuffer(), 'zip', { extractDir: '/clustrio' });
   python.runPython('import sys; sys.path.insert(0, "/clustrio")');
-  ({ Replay } = python.pyimport('clustrio.tools.laboratory.page.session'));
-  ({ measure, story_of: storyOf } = python.pyimport('clustrio.tools.laboratory.page.lessons'));
+  ({ Replay } = python.pyimport('clustrio.tools.dev.docs.simulator.session'));
+  ({ measure, story_of: storyOf } = python.pyimport('clustrio.tools.dev.docs.simulator.lessons'));
 }
 
 const ready = load();

@@ -17,9 +17,9 @@ from importlib import resources
 from pathlib import Path
 from typing import Any, Final
 
-from ....node.platforms import shell
-from ...common.archives import extract_tar
-from ...local.errors import LocalServerError
+from .....node.platforms import shell
+from ....common.archives import extract_tar
+from ....local.errors import LocalServerError
 from .session import Replay
 
 #: Pinned to the tested version. Newer releases ship a different version of Python.
@@ -35,7 +35,7 @@ PYODIDE_FILES: Final = (
 _LIST_MODULES_SCRIPT: Final = """
 import json, sys
 before = set(sys.modules)
-import clustrio.tools.laboratory.page.lessons, clustrio.tools.laboratory.page.session
+import clustrio.tools.dev.docs.simulator.lessons, clustrio.tools.dev.docs.simulator.session
 found = [(name, sys.modules[name]) for name in sorted(set(sys.modules) - before)]
 places = {}
 for name, module in found:
@@ -91,10 +91,7 @@ def build(directory: Path, pyodide: Path | None = None) -> int:
     if pyodide is not None:
         _copy_pyodide(pyodide, target)
     elif shutil.which("npm") is None:
-        raise LocalServerError(
-            "npm is required to fetch Pyodide: install npm, or unpack the 'pyodide' package "
-            "yourself and pass its directory with --pyodide"
-        )
+        raise LocalServerError("npm is required to fetch Pyodide: install npm")
     else:
         with tempfile.TemporaryDirectory() as fetched:
             _copy_pyodide(fetch_npm_package(PYODIDE_PACKAGE, Path(fetched)), target)
@@ -108,9 +105,9 @@ def build(directory: Path, pyodide: Path | None = None) -> int:
 
 def _page_files() -> Iterator[tuple[str, bytes]]:
     """Yield the name and content of each file, using the simulator as the event source."""
-    package = resources.files(__package__)
-    for part in ("static", "simulated"):
-        for entry in package.joinpath(part).iterdir():
+    # The simulator's files come last, so that its source.js replaces the live page's.
+    for package in ("clustrio.tools.laboratory.page", __package__):
+        for entry in resources.files(package).joinpath("static").iterdir():
             if entry.name == "index.html":
                 policy = (
                     '<meta http-equiv="Content-Security-Policy" '

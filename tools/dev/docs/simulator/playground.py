@@ -10,15 +10,15 @@ from typing import Final
 
 from attrs import evolve
 
-from ....gossip import commands
-from ....gossip.outputs import Outputs
-from ....slots.hashing import SLOT_COUNT
-from ....slots.slotset import SlotSet
-from ...observe.event_log import Event, EventLog, NewNode
-from ...observe.reports import REPORTED_EVENT_TYPES, make_report
-from ..sim.process import Process
-from ..sim.swarm import RunOptions, draw
-from ..sim.world import World
+from .....gossip import commands
+from .....gossip.outputs import Outputs
+from .....slots.hashing import SLOT_COUNT
+from .....slots.slotset import SlotSet
+from ....laboratory.sim.process import Process
+from ....laboratory.sim.swarm import RunOptions, draw
+from ....laboratory.sim.world import World
+from ....observe.event_log import Event, EventLog, NewNode
+from ....observe.reports import REPORTED_EVENT_TYPES, make_report
 
 NODE_TIMEOUT_MS: Final = 1_000
 #: A browser cannot simulate the heartbeats of larger clusters in real time.

@@ -7,12 +7,12 @@ by the same run, except that each write is acknowledged as soon as it is execute
 
 from attrs import evolve
 
-from ....gossip.durable.turn import BecamePrimary
-from ....gossip.durable.turn import Event as Decision
-from ..sim.durable.log import Write
-from ..sim.durable.node import ClientReply, Node
-from ..sim.durable.swarm import Options, draw_options
-from ..sim.durable.world import World
+from .....gossip.durable.turn import BecamePrimary
+from .....gossip.durable.turn import Event as Decision
+from ....laboratory.sim.durable.log import Write
+from ....laboratory.sim.durable.node import ClientReply, Node
+from ....laboratory.sim.durable.swarm import Options, draw_options
+from ....laboratory.sim.durable.world import World
 
 _KEY = 0
 _READER_CLIENT_ID = 1_000_000
