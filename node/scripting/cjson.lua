@@ -3,26 +3,27 @@
 -- `cjson.new` returns another instance with its own settings. As in C, a text ends at its first
 -- zero byte. Numbers are parsed like `strtod` does, unless `decode_invalid_numbers` is off.
 
-local tools = ...
-local fail, fail_argument, behind, null = tools.fail, tools.fail_argument, tools.behind, tools.null
-local raise, fail_with = tools.raise, tools.fail_with
-local check_string, check_integer = tools.check_string, tools.check_integer
+local support = ...
+local fail, fail_argument = support.fail, support.fail_argument
+local proxy_targets, null = support.proxy_targets, support.null
+local raise, rethrow_at_caller = support.raise, support.rethrow_at_caller
+local check_string, check_integer = support.check_string, support.check_integer
 local type, select, next, rawget, tonumber = type, select, next, rawget, tonumber
 local pcall, getmetatable, setmetatable = pcall, getmetatable, setmetatable
 local byte, char, sub, find, match = string.byte, string.char, string.sub, string.find, string.match
 local gsub, format, lower = string.gsub, string.format, string.lower
 local concat, floor = table.concat, math.floor
-local HUGE, INT_MAX, SLOTS_MAX = math.huge, 2147483647, tools.SLOTS_MAX
+local HUGE, INT_MAX, STACK_SLOTS_MAX = math.huge, 2147483647, support.STACK_SLOTS_MAX
 
-local UNSAFE = '[%c"\\/]'
+local NEEDS_ESCAPE_PATTERN = '[%c"\\/]'
 local escapes = {['"'] = '\\"', ['\\'] = '\\\\', ['/'] = '\\/', ['\b'] = '\\b', ['\t'] = '\\t',
     ['\n'] = '\\n', ['\f'] = '\\f', ['\r'] = '\\r', ['\127'] = '\\u007f'}
 for code = 0, 31 do
     local one = char(code)
     escapes[one] = escapes[one] or format('\\u%04x', code)
 end
-local function quoted(text)
-    if find(text, UNSAFE) then text = gsub(text, UNSAFE, escapes) end
+local function quote_string(text)
+    if find(text, NEEDS_ESCAPE_PATTERN) then text = gsub(text, NEEDS_ESCAPE_PATTERN, escapes) end
     return '"' .. text .. '"'
 end
 
@@ -32,79 +33,80 @@ local UNESCAPED = {['"'] = '"', ['\\'] = '\\', ['/'] = '/', b = '\b', t = '\t', 
 local TOKENS = {['{'] = 'T_OBJ_BEGIN', ['}'] = 'T_OBJ_END', ['['] = 'T_ARR_BEGIN',
     [']'] = 'T_ARR_END', [','] = 'T_COMMA', [':'] = 'T_COLON', [''] = 'T_END'}
 
-local function utf8_of(point)
-    if point < 0x80 then return (char(point)) end
-    local low = 0x80 + point % 64
-    if point < 0x800 then return (char(0xc0 + floor(point / 64), low)) end
-    local middle = 0x80 + floor(point / 64) % 64
-    if point < 0x10000 then return (char(0xe0 + floor(point / 4096), middle, low)) end
-    return (char(0xf0 + floor(point / 262144), 0x80 + floor(point / 4096) % 64, middle, low))
+local function encode_utf8(code_point)
+    if code_point < 0x80 then return (char(code_point)) end
+    local low = 0x80 + code_point % 64
+    if code_point < 0x800 then return (char(0xc0 + floor(code_point / 64), low)) end
+    local middle = 0x80 + floor(code_point / 64) % 64
+    if code_point < 0x10000 then return (char(0xe0 + floor(code_point / 4096), middle, low)) end
+    return (char(0xf0 + floor(code_point / 262144),
+        0x80 + floor(code_point / 4096) % 64, middle, low))
 end
 -- Decode a Unicode escape to UTF-8. Returns nil if the escape is invalid.
-local function read_unicode(text, at)
-    local digits = match(text, '^\\u(%x%x%x%x)', at)
-    local point = digits and tonumber(digits, 16)
-    if not point then return nil, at end
-    if point < 0xd800 or point > 0xdfff then return utf8_of(point), at + 6 end
-    if point >= 0xdc00 then return nil, at end
-    digits = match(text, '^\\u(%x%x%x%x)', at + 6)
+local function read_unicode(text, pos)
+    local digits = match(text, '^\\u(%x%x%x%x)', pos)
+    local code_point = digits and tonumber(digits, 16)
+    if not code_point then return nil, pos end
+    if code_point < 0xd800 or code_point > 0xdfff then return encode_utf8(code_point), pos + 6 end
+    if code_point >= 0xdc00 then return nil, pos end
+    digits = match(text, '^\\u(%x%x%x%x)', pos + 6)
     local second = digits and tonumber(digits, 16)
-    if not second or second < 0xdc00 or second > 0xdfff then return nil, at end
-    return utf8_of((point - 0xd800) * 1024 + second - 0xdc00 + 0x10000), at + 12
+    if not second or second < 0xdc00 or second > 0xdfff then return nil, pos end
+    return encode_utf8((code_point - 0xd800) * 1024 + second - 0xdc00 + 0x10000), pos + 12
 end
 -- Parse the rest of a string. On error, returns nil, the position and a message.
-local function read_string(text, at)
-    local stop = find(text, '["\\]', at)
-    if stop and byte(text, stop) == 34 then return sub(text, at, stop - 1), stop + 1 end
-    local pieces, count = {}, 0
+local function read_string(text, pos)
+    local stop = find(text, '["\\]', pos)
+    if stop and byte(text, stop) == 34 then return sub(text, pos, stop - 1), stop + 1 end
+    local parts, count = {}, 0
     while true do
         if not stop then return nil, #text + 1, 'unexpected end of string' end
         count = count + 1
-        pieces[count] = sub(text, at, stop - 1)
-        if byte(text, stop) == 34 then return concat(pieces), stop + 1 end
+        parts[count] = sub(text, pos, stop - 1)
+        if byte(text, stop) == 34 then return concat(parts), stop + 1 end
         local escape = sub(text, stop + 1, stop + 1)
-        local piece = UNESCAPED[escape]
-        if piece then
-            at = stop + 2
+        local part = UNESCAPED[escape]
+        if part then
+            pos = stop + 2
         elseif escape == 'u' then
-            piece, at = read_unicode(text, stop)
-            if not piece then return nil, stop, 'invalid unicode escape code' end
+            part, pos = read_unicode(text, stop)
+            if not part then return nil, stop, 'invalid unicode escape code' end
         else
             return nil, stop, 'invalid escape code'
         end
         count = count + 1
-        pieces[count] = piece
-        stop = find(text, '["\\]', at)
+        parts[count] = part
+        stop = find(text, '["\\]', pos)
     end
 end
 -- Return the last position of the prefix that `strtod` would consume.
-local function number_extent(text, at)
-    local start = at
-    local _, stop = find(text, '^[+-]', at)
-    if stop then at = stop + 1 end
-    local word = lower(match(text, '^%a*', at))
-    if sub(word, 1, 8) == 'infinity' then return at + 7 end
-    if sub(word, 1, 3) == 'inf' then return at + 2 end
-    if sub(word, 1, 3) == 'nan' then
-        _, stop = find(text, '^%([%w_]*%)', at + 3)
-        return stop or at + 2
+local function number_end(text, pos)
+    local start = pos
+    local _, stop = find(text, '^[+-]', pos)
+    if stop then pos = stop + 1 end
+    local token_text = lower(match(text, '^%a*', pos))
+    if sub(token_text, 1, 8) == 'infinity' then return pos + 7 end
+    if sub(token_text, 1, 3) == 'inf' then return pos + 2 end
+    if sub(token_text, 1, 3) == 'nan' then
+        _, stop = find(text, '^%([%w_]*%)', pos + 3)
+        return stop or pos + 2
     end
-    local whole, fraction = match(text, '^0[xX](%x*)%.?(%x*)', at)
+    local whole, fraction = match(text, '^0[xX](%x*)%.?(%x*)', pos)
     if whole and #whole + #fraction > 0 then
-        _, stop = find(text, '^0[xX]%x*%.?%x*', at)
+        _, stop = find(text, '^0[xX]%x*%.?%x*', pos)
         local _, exponent_stop = find(text, '^[pP][+-]?%d+', stop + 1)
         return exponent_stop or stop
     end
-    whole, fraction = match(text, '^(%d*)%.?(%d*)', at)
+    whole, fraction = match(text, '^(%d*)%.?(%d*)', pos)
     if #whole + #fraction == 0 then return start - 1 end
-    _, stop = find(text, '^%d*%.?%d*', at)
+    _, stop = find(text, '^%d*%.?%d*', pos)
     local _, exponent_stop = find(text, '^[eE][+-]?%d+', stop + 1)
     return exponent_stop or stop
 end
-local function is_beyond_json(text, at)
-    local word = lower(sub(text, at, at + 4))
-    return find(word, '^%+') or find(word, '^%-?0[x%d]') or find(word, '^%-?inf')
-        or find(word, '^%-?nan')
+local function is_nonstandard_number(text, pos)
+    local token_text = lower(sub(text, pos, pos + 4))
+    return find(token_text, '^%+') or find(token_text, '^%-?0[x%d]') or find(token_text, '^%-?inf')
+        or find(token_text, '^%-?nan')
 end
 
 local new
@@ -117,7 +119,7 @@ local function integer_option(count, index, value, old, low, high)
     end
     return number
 end
-local function switch_option(count, index, value, old, can_be_null)
+local function boolean_option(count, index, value, old, can_be_null)
     if value == nil then return old end
     if type(value) == 'boolean' then return value end
     value = check_string(index, count, value)
@@ -125,8 +127,8 @@ local function switch_option(count, index, value, old, can_be_null)
     if can_be_null and value == 'null' then return value end
     fail_argument(index, "invalid option '" .. match(value, '^%Z*') .. "'")
 end
-local function check_count(count, most)
-    if count > most then fail_argument(most + 1, 'found too many arguments') end
+local function check_arg_count(count, max_count)
+    if count > max_count then fail_argument(max_count + 1, 'found too many arguments') end
 end
 
 function new()
@@ -137,7 +139,7 @@ function new()
     local cjson = {_NAME = 'cjson', _VERSION = '2.1.0', null = null}
     function cjson.new() return new() end
 
-    local function shown_number(number)
+    local function format_number(number)
         if number ~= number or number == HUGE or number == -HUGE then
             if not encode_invalid then
                 raise('Cannot serialise number: must not be NaN or Inf')
@@ -166,10 +168,10 @@ function new()
     local encode_table
     local function encode_value(out, n, value, depth, slots)
         local kind = type(value)
-        if kind == 'string' then out[n + 1] = quoted(value)
-        elseif kind == 'number' then out[n + 1] = shown_number(value)
+        if kind == 'string' then out[n + 1] = quote_string(value)
+        elseif kind == 'number' then out[n + 1] = format_number(value)
         elseif kind == 'table' then
-            n = encode_table(out, n, behind[value] or value, depth + 1, slots)
+            n = encode_table(out, n, proxy_targets[value] or value, depth + 1, slots)
             return n
         elseif kind == 'boolean' then out[n + 1] = value and 'true' or 'false'
         elseif kind == 'nil' or value == null then out[n + 1] = 'null'
@@ -177,7 +179,7 @@ function new()
         return n + 1
     end
     function encode_table(out, n, t, depth, slots)
-        if depth > encode_max_depth or slots + 3 > SLOTS_MAX then
+        if depth > encode_max_depth or slots + 3 > STACK_SLOTS_MAX then
             raise('Cannot serialise, excessive nesting (' .. depth .. ')')
         end
         local meta = getmetatable(t)
@@ -198,9 +200,9 @@ function new()
         for key, value in next, t do
             local kind = type(key)
             if kind == 'string' then
-                out[n + 1] = lead .. quoted(key) .. ':'
+                out[n + 1] = lead .. quote_string(key) .. ':'
             elseif kind == 'number' then
-                out[n + 1] = lead .. '"' .. shown_number(key) .. '":'
+                out[n + 1] = lead .. '"' .. format_number(key) .. '":'
             else
                 raise('Cannot serialise ' .. kind .. ': table key must be a number or string')
             end
@@ -214,135 +216,135 @@ function new()
         if select('#', ...) ~= 1 then fail_argument(1, 'expected 1 argument') end
         local out = {}
         local ok, failure = pcall(encode_value, out, 0, (...), 0, 1)
-        if not ok then fail_with(failure) end
+        if not ok then rethrow_at_caller(failure) end
         return (concat(out))
     end
 
-    local function fail_token(text, at, wanted, found)
+    local function fail_token(text, pos, expected, found)
         if not found then
-            local first = sub(text, at, at)
+            local first = sub(text, pos, pos)
             found = TOKENS[first]
             if not found then
                 found = 'invalid token'
                 local literal = LITERALS[first]
                 if first == '"' then
-                    local value, place, problem = read_string(text, at + 1)
+                    local value, position, problem = read_string(text, pos + 1)
                     found = problem or 'T_STRING'
-                    if problem then at = place end
-                elseif literal and sub(text, at, at + #literal[1] - 1) == literal[1] then
+                    if problem then pos = position end
+                elseif literal and sub(text, pos, pos + #literal[1] - 1) == literal[1] then
                     found = first == 'n' and 'T_NULL' or 'T_BOOLEAN'
-                elseif find(first, '[%d-]') or (decode_invalid and is_beyond_json(text, at)
+                elseif find(first, '[%d-]') or (decode_invalid and is_nonstandard_number(text, pos)
                         and find(first, '[+iInN]')) then
                     found = 'T_NUMBER'
-                    if (not decode_invalid and is_beyond_json(text, at))
-                            or number_extent(text, at) < at then
+                    if (not decode_invalid and is_nonstandard_number(text, pos))
+                            or number_end(text, pos) < pos then
                         found = 'invalid number'
                     end
                 end
             end
         end
-        raise('Expected ' .. wanted .. ' but found ' .. found .. ' at character ' .. at)
+        raise('Expected ' .. expected .. ' but found ' .. found .. ' at character ' .. pos)
     end
-    local function next_place(text, at)
-        local code = byte(text, at)
-        if code and code > 32 then return at end
-        return (find(text, '[^ \t\r\n]', at)) or #text + 1
+    local function skip_whitespace(text, pos)
+        local code = byte(text, pos)
+        if code and code > 32 then return pos end
+        return (find(text, '[^ \t\r\n]', pos)) or #text + 1
     end
-    local function descend(depth, at, slots)
-        if depth > decode_max_depth or slots > SLOTS_MAX then
-            raise('Found too many nested data structures (' .. depth .. ') at character ' .. at)
+    local function descend(depth, pos, slots)
+        if depth > decode_max_depth or slots > STACK_SLOTS_MAX then
+            raise('Found too many nested data structures (' .. depth .. ') at character ' .. pos)
         end
     end
     local decode_value
-    local function decode_object(text, at, depth, slots)
-        descend(depth, at, slots + 3)
+    local function decode_object(text, pos, depth, slots)
+        descend(depth, pos, slots + 3)
         local object = {}
-        at = next_place(text, at + 1)
-        if byte(text, at) == 125 then return object, at + 1 end
+        pos = skip_whitespace(text, pos + 1)
+        if byte(text, pos) == 125 then return object, pos + 1 end
         while true do
             -- Fast path: match a key without escapes and its colon in one go. Other keys and errors
             -- are handled step by step.
-            local _, stop, key = find(text, '^"([^"\\]*)"[ \t\r\n]*:[ \t\r\n]*', at)
+            local _, stop, key = find(text, '^"([^"\\]*)"[ \t\r\n]*:[ \t\r\n]*', pos)
             if key then
-                at = stop + 1
+                pos = stop + 1
             else
                 local problem
-                if byte(text, at) ~= 34 then fail_token(text, at, 'object key string') end
-                key, stop, problem = read_string(text, at + 1)
+                if byte(text, pos) ~= 34 then fail_token(text, pos, 'object key string') end
+                key, stop, problem = read_string(text, pos + 1)
                 if not key then fail_token(text, stop, 'object key string', problem) end
-                at = next_place(text, stop)
-                if byte(text, at) ~= 58 then fail_token(text, at, 'colon') end
-                at = next_place(text, at + 1)
+                pos = skip_whitespace(text, stop)
+                if byte(text, pos) ~= 58 then fail_token(text, pos, 'colon') end
+                pos = skip_whitespace(text, pos + 1)
             end
-            object[key], at = decode_value(text, at, depth, slots + 2)
-            at = next_place(text, at)
-            local last = byte(text, at)
-            if last == 125 then return object, at + 1 end
-            if last ~= 44 then fail_token(text, at, 'comma or object end') end
-            at = next_place(text, at + 1)
+            object[key], pos = decode_value(text, pos, depth, slots + 2)
+            pos = skip_whitespace(text, pos)
+            local last = byte(text, pos)
+            if last == 125 then return object, pos + 1 end
+            if last ~= 44 then fail_token(text, pos, 'comma or object end') end
+            pos = skip_whitespace(text, pos + 1)
         end
     end
-    local function decode_array(text, at, depth, slots)
-        descend(depth, at, slots + 2)
+    local function decode_array(text, pos, depth, slots)
+        descend(depth, pos, slots + 2)
         local array, count = {}, 0
         if marks_arrays then setmetatable(array, {__is_cjson_array = true}) end
-        at = next_place(text, at + 1)
-        if byte(text, at) == 93 then return array, at + 1 end
+        pos = skip_whitespace(text, pos + 1)
+        if byte(text, pos) == 93 then return array, pos + 1 end
         while true do
             count = count + 1
-            array[count], at = decode_value(text, at, depth, slots + 1)
-            at = next_place(text, at)
-            local last = byte(text, at)
-            if last == 93 then return array, at + 1 end
-            if last ~= 44 then fail_token(text, at, 'comma or array end') end
-            at = next_place(text, at + 1)
+            array[count], pos = decode_value(text, pos, depth, slots + 1)
+            pos = skip_whitespace(text, pos)
+            local last = byte(text, pos)
+            if last == 93 then return array, pos + 1 end
+            if last ~= 44 then fail_token(text, pos, 'comma or array end') end
+            pos = skip_whitespace(text, pos + 1)
         end
     end
-    local function decode_number(text, at)
-        local _, stop = find(text, '^%-?%d+%.?%d*[eE]?[+-]?%d*', at)
+    local function decode_number(text, pos)
+        local _, stop = find(text, '^%-?%d+%.?%d*[eE]?[+-]?%d*', pos)
         if stop and decode_invalid and not find(text, '^[xX]', stop + 1) then
-            local number = tonumber(sub(text, at, stop))
+            local number = tonumber(sub(text, pos, stop))
             if number then return number, stop + 1 end
         end
-        if not decode_invalid and is_beyond_json(text, at) then
-            fail_token(text, at, 'value', 'invalid number')
+        if not decode_invalid and is_nonstandard_number(text, pos) then
+            fail_token(text, pos, 'value', 'invalid number')
         end
-        stop = number_extent(text, at)
-        if stop < at then fail_token(text, at, 'value', 'invalid number') end
-        return tonumber(sub(text, at, stop)), stop + 1
+        stop = number_end(text, pos)
+        if stop < pos then fail_token(text, pos, 'value', 'invalid number') end
+        return tonumber(sub(text, pos, stop)), stop + 1
     end
-    function decode_value(text, at, depth, slots)
-        local code = byte(text, at)
+    function decode_value(text, pos, depth, slots)
+        local code = byte(text, pos)
         local value, stop, problem
         if code == 34 then
-            value, stop, problem = read_string(text, at + 1)
+            value, stop, problem = read_string(text, pos + 1)
             if problem then fail_token(text, stop, 'value', problem) end
             return value, stop
         elseif code == 123 then
-            value, stop = decode_object(text, at, depth + 1, slots)
+            value, stop = decode_object(text, pos, depth + 1, slots)
             return value, stop
         elseif code == 91 then
-            value, stop = decode_array(text, at, depth + 1, slots)
+            value, stop = decode_array(text, pos, depth + 1, slots)
             return value, stop
         elseif code and (code == 45 or (code >= 48 and code <= 57)) then
-            value, stop = decode_number(text, at)
+            value, stop = decode_number(text, pos)
             return value, stop
         end
-        local first = sub(text, at, at)
+        local first = sub(text, pos, pos)
         local literal = LITERALS[first]
-        if literal and sub(text, at, at + #literal[1] - 1) == literal[1] then
-            return literal[2], at + #literal[1]
+        if literal and sub(text, pos, pos + #literal[1] - 1) == literal[1] then
+            return literal[2], pos + #literal[1]
         end
-        if decode_invalid and find(first, '[+iInN]') and is_beyond_json(text, at) then
-            value, stop = decode_number(text, at)
+        if decode_invalid and find(first, '[+iInN]') and is_nonstandard_number(text, pos) then
+            value, stop = decode_number(text, pos)
             return value, stop
         end
-        fail_token(text, at, 'value')
+        fail_token(text, pos, 'value')
     end
     local function decode_text(text)
-        local value, at = decode_value(text, next_place(text, 1), 0, 1)
-        at = next_place(text, at)
-        if at <= #text then fail_token(text, at, 'the end') end
+        local value, pos = decode_value(text, skip_whitespace(text, 1), 0, 1)
+        pos = skip_whitespace(text, pos)
+        if pos <= #text then fail_token(text, pos, 'the end') end
         return value
     end
     function cjson.decode(...)
@@ -355,61 +357,61 @@ function new()
         end
         if zero then text = sub(text, 1, zero - 1) end
         local ok, value = pcall(decode_text, text)
-        if not ok then fail_with(value) end
+        if not ok then rethrow_at_caller(value) end
         return value
     end
 
     function cjson.encode_sparse_array(...)
         local count = select('#', ...)
-        check_count(count, 3)
+        check_arg_count(count, 3)
         local convert, ratio, safe = ...
-        sparse_convert = switch_option(count, 1, convert, sparse_convert)
+        sparse_convert = boolean_option(count, 1, convert, sparse_convert)
         sparse_ratio = integer_option(count, 2, ratio, sparse_ratio, 0, INT_MAX)
         sparse_safe = integer_option(count, 3, safe, sparse_safe, 0, INT_MAX)
         return sparse_convert, sparse_ratio, sparse_safe
     end
     function cjson.encode_max_depth(...)
         local count = select('#', ...)
-        check_count(count, 1)
+        check_arg_count(count, 1)
         encode_max_depth = integer_option(count, 1, (...), encode_max_depth, 1, INT_MAX)
         return encode_max_depth
     end
     function cjson.decode_max_depth(...)
         local count = select('#', ...)
-        check_count(count, 1)
+        check_arg_count(count, 1)
         decode_max_depth = integer_option(count, 1, (...), decode_max_depth, 1, INT_MAX)
         return decode_max_depth
     end
     function cjson.encode_number_precision(...)
         local count = select('#', ...)
-        check_count(count, 1)
+        check_arg_count(count, 1)
         precision = integer_option(count, 1, (...), precision, 1, 14)
         number_format = '%.' .. precision .. 'g'
         return precision
     end
     function cjson.encode_keep_buffer(...)
         local count = select('#', ...)
-        check_count(count, 1)
-        keep_buffer = switch_option(count, 1, (...), keep_buffer)
+        check_arg_count(count, 1)
+        keep_buffer = boolean_option(count, 1, (...), keep_buffer)
         return keep_buffer
     end
     function cjson.encode_invalid_numbers(...)
         local count = select('#', ...)
-        check_count(count, 1)
-        encode_invalid = switch_option(count, 1, (...), encode_invalid, true)
+        check_arg_count(count, 1)
+        encode_invalid = boolean_option(count, 1, (...), encode_invalid, true)
         return encode_invalid
     end
     function cjson.decode_invalid_numbers(...)
         local count = select('#', ...)
-        check_count(count, 1)
-        decode_invalid = switch_option(count, 1, (...), decode_invalid)
+        check_arg_count(count, 1)
+        decode_invalid = boolean_option(count, 1, (...), decode_invalid)
         return decode_invalid
     end
     -- Marked arrays stay arrays when they are encoded again, even if they are empty.
     function cjson.decode_array_with_array_mt(...)
         local count = select('#', ...)
-        check_count(count, 1)
-        marks_arrays = switch_option(count, 1, (...), marks_arrays)
+        check_arg_count(count, 1)
+        marks_arrays = boolean_option(count, 1, (...), marks_arrays)
         return marks_arrays
     end
     return cjson

@@ -4,21 +4,22 @@
 -- deeper than 16 levels become nil. Whole numbers that fit into 64 bits are integers. Other numbers
 -- are single-precision floats if that loses nothing, and doubles otherwise.
 
-local tools = ...
-local fail, fail_argument, behind = tools.fail, tools.fail_argument, tools.behind
-local raise, fail_with = tools.raise, tools.fail_with
-local check_string, check_integer = tools.check_string, tools.check_integer
-local optional_integer, SLOTS_MAX = tools.optional_integer, tools.SLOTS_MAX
-local float_bits, double_bits = tools.float_bits, tools.double_bits
-local float_of, double_of = tools.float_of, tools.double_of
+local support = ...
+local fail, fail_argument = support.fail, support.fail_argument
+local proxy_targets = support.proxy_targets
+local raise, rethrow_at_caller = support.raise, support.rethrow_at_caller
+local check_string, check_integer = support.check_string, support.check_integer
+local optional_integer, STACK_SLOTS_MAX = support.optional_integer, support.STACK_SLOTS_MAX
+local float_bits, double_bits = support.float_bits, support.double_bits
+local float_from_bits, double_from_bits = support.float_from_bits, support.double_from_bits
 local type, select, next, rawget, unpack, error = type, select, next, rawget, unpack, error
 local pcall = pcall
 local byte, char, sub = string.byte, string.char, string.sub
 local concat, floor = table.concat, math.floor
 local TWO_16, TWO_32, NESTING_MAX, INT_MAX = 2^16, 2^32, 16, 2147483647
 
-local function two(n) return char(floor(n / 256), n % 256) end
-local function four(n)
+local function pack_uint16(n) return char(floor(n / 256), n % 256) end
+local function pack_uint32(n)
     local high, low = floor(n / TWO_16), n % TWO_16
     return char(floor(high / 256), high % 256, floor(low / 256), low % 256)
 end
@@ -27,34 +28,34 @@ local function pack_number(n)
     if n >= -2^63 and n < 2^63 and floor(n) == n then
         if n >= 0 then
             if n <= 0xff then return (char(0xcc, n)) end
-            if n <= 0xffff then return '\205' .. two(n) end
-            if n <= 0xffffffff then return '\206' .. four(n) end
-            return '\207' .. four(floor(n / TWO_32)) .. four(n % TWO_32)
+            if n <= 0xffff then return '\205' .. pack_uint16(n) end
+            if n <= 0xffffffff then return '\206' .. pack_uint32(n) end
+            return '\207' .. pack_uint32(floor(n / TWO_32)) .. pack_uint32(n % TWO_32)
         end
         if n >= -32 then return (char(256 + n)) end
         if n >= -128 then return (char(0xd0, 256 + n)) end
-        if n >= -32768 then return '\209' .. two(TWO_16 + n) end
-        if n >= -2147483648 then return '\210' .. four(TWO_32 + n) end
-        return '\211' .. four(floor(n / TWO_32) + TWO_32) .. four(n % TWO_32)
+        if n >= -32768 then return '\209' .. pack_uint16(TWO_16 + n) end
+        if n >= -2147483648 then return '\210' .. pack_uint32(TWO_32 + n) end
+        return '\211' .. pack_uint32(floor(n / TWO_32) + TWO_32) .. pack_uint32(n % TWO_32)
     end
     if n == n then
         local bits = float_bits(n)
-        if float_of(bits) == n then return '\202' .. four(bits) end
+        if float_from_bits(bits) == n then return '\202' .. pack_uint32(bits) end
     end
     local high, low = double_bits(n)
-    return '\203' .. four(high) .. four(low)
+    return '\203' .. pack_uint32(high) .. pack_uint32(low)
 end
 local function pack_string(text)
     local size = #text
     if size < 32 then return char(0xa0 + size) .. text end
     if size <= 0xff then return char(0xd9, size) .. text end
-    if size <= 0xffff then return '\218' .. two(size) .. text end
-    return '\219' .. four(size) .. text
+    if size <= 0xffff then return '\218' .. pack_uint16(size) .. text end
+    return '\219' .. pack_uint32(size) .. text
 end
-local function pack_head(count, short, long, longest)
+local function pack_header(count, short, long, longest)
     if count <= 15 then return (char(short + count)) end
-    if count <= 0xffff then return long .. two(count) end
-    return longest .. four(count)
+    if count <= 0xffff then return long .. pack_uint16(count) end
+    return longest .. pack_uint32(count)
 end
 local function is_array(t)
     local count, highest = 0, 0
@@ -69,16 +70,16 @@ local function is_array(t)
 end
 local pack_value
 local function pack_table(out, t, level)
-    local real = behind[t] or t
+    local real = proxy_targets[t] or t
     local is_list, count = is_array(real)
     if is_list then
-        out[#out + 1] = pack_head(count, 0x90, '\220', '\221')
+        out[#out + 1] = pack_header(count, 0x90, '\220', '\221')
         for i = 1, count do pack_value(out, rawget(real, i), level + 1) end
         return
     end
     count = 0
     for _ in next, real do count = count + 1 end
-    out[#out + 1] = pack_head(count, 0x80, '\222', '\223')
+    out[#out + 1] = pack_header(count, 0x80, '\222', '\223')
     for key, value in next, real do
         pack_value(out, key, level + 1)
         pack_value(out, value, level + 1)
@@ -106,149 +107,160 @@ function cmsgpack.pack(...)
     return (concat(out))
 end
 
-local function need(data, at, size)
-    if #data - at + 1 < size then raise('Missing bytes in input.') end
+local function require_bytes(data, pos, size)
+    if #data - pos + 1 < size then raise('Missing bytes in input.') end
 end
-local function read_two(data, at)
-    local a, b = byte(data, at, at + 1)
+local function read_uint16(data, pos)
+    local a, b = byte(data, pos, pos + 1)
     return a * 256 + b
 end
-local function read_four(data, at)
-    local a, b, c, d = byte(data, at, at + 3)
+local function read_uint32(data, pos)
+    local a, b, c, d = byte(data, pos, pos + 3)
     return ((a * 256 + b) * 256 + c) * 256 + d
 end
 local unpack_value
-local function unpack_array(data, at, count, slots)
+local function unpack_array(data, pos, count, slots)
     local items = {}
-    if slots + 2 > SLOTS_MAX then raise('stack overflow (in function mp_decode_to_lua_array)') end
-    for i = 1, count do items[i], at = unpack_value(data, at, slots + 2) end
-    return items, at
+    if slots + 2 > STACK_SLOTS_MAX then
+        raise('stack overflow (in function mp_decode_to_lua_array)')
+    end
+    for i = 1, count do items[i], pos = unpack_value(data, pos, slots + 2) end
+    return items, pos
 end
-local function unpack_map(data, at, count, slots)
+local function unpack_map(data, pos, count, slots)
     local map = {}
     for _ = 1, count do
         local key, value
-        key, at = unpack_value(data, at, slots + 1)
-        value, at = unpack_value(data, at, slots + 2)
+        key, pos = unpack_value(data, pos, slots + 1)
+        value, pos = unpack_value(data, pos, slots + 2)
         if key == nil then error('table index is nil', 0) end
         if key ~= key then error('table index is NaN', 0) end
         map[key] = value
     end
-    return map, at
+    return map, pos
 end
 local readers = {}
-readers[0xcc] = function(data, at) need(data, at, 2) return byte(data, at + 1), at + 2 end
-readers[0xcd] = function(data, at) need(data, at, 3) return read_two(data, at + 1), at + 3 end
-readers[0xce] = function(data, at) need(data, at, 5) return read_four(data, at + 1), at + 5 end
-readers[0xd0] = function(data, at)
-    need(data, at, 2)
-    local n = byte(data, at + 1)
-    return n >= 128 and n - 256 or n, at + 2
+readers[0xcc] = function(data, pos)
+    require_bytes(data, pos, 2)
+    return byte(data, pos + 1), pos + 2
 end
-readers[0xd1] = function(data, at)
-    need(data, at, 3)
-    local n = read_two(data, at + 1)
-    return n >= 32768 and n - TWO_16 or n, at + 3
+readers[0xcd] = function(data, pos)
+    require_bytes(data, pos, 3)
+    return read_uint16(data, pos + 1), pos + 3
 end
-readers[0xd2] = function(data, at)
-    need(data, at, 5)
-    local n = read_four(data, at + 1)
-    return n >= 2147483648 and n - TWO_32 or n, at + 5
+readers[0xce] = function(data, pos)
+    require_bytes(data, pos, 5)
+    return read_uint32(data, pos + 1), pos + 5
 end
-readers[0xd3] = function(data, at)
-    need(data, at, 9)
-    local high, low = read_four(data, at + 1), read_four(data, at + 5)
+readers[0xd0] = function(data, pos)
+    require_bytes(data, pos, 2)
+    local n = byte(data, pos + 1)
+    return n >= 128 and n - 256 or n, pos + 2
+end
+readers[0xd1] = function(data, pos)
+    require_bytes(data, pos, 3)
+    local n = read_uint16(data, pos + 1)
+    return n >= 32768 and n - TWO_16 or n, pos + 3
+end
+readers[0xd2] = function(data, pos)
+    require_bytes(data, pos, 5)
+    local n = read_uint32(data, pos + 1)
+    return n >= 2147483648 and n - TWO_32 or n, pos + 5
+end
+readers[0xd3] = function(data, pos)
+    require_bytes(data, pos, 9)
+    local high, low = read_uint32(data, pos + 1), read_uint32(data, pos + 5)
     if high >= 2147483648 then high = high - TWO_32 end
-    return high * TWO_32 + low, at + 9
+    return high * TWO_32 + low, pos + 9
 end
 -- Unsigned 64-bit integers are decoded as signed, for compatibility with lua-cmsgpack.
 readers[0xcf] = readers[0xd3]
-readers[0xc0] = function(_, at) return nil, at + 1 end
-readers[0xc2] = function(_, at) return false, at + 1 end
-readers[0xc3] = function(_, at) return true, at + 1 end
-readers[0xca] = function(data, at)
-    need(data, at, 5)
-    return float_of(read_four(data, at + 1)), at + 5
+readers[0xc0] = function(_, pos) return nil, pos + 1 end
+readers[0xc2] = function(_, pos) return false, pos + 1 end
+readers[0xc3] = function(_, pos) return true, pos + 1 end
+readers[0xca] = function(data, pos)
+    require_bytes(data, pos, 5)
+    return float_from_bits(read_uint32(data, pos + 1)), pos + 5
 end
-readers[0xcb] = function(data, at)
-    need(data, at, 9)
-    return double_of(read_four(data, at + 1), read_four(data, at + 5)), at + 9
+readers[0xcb] = function(data, pos)
+    require_bytes(data, pos, 9)
+    return double_from_bits(read_uint32(data, pos + 1), read_uint32(data, pos + 5)), pos + 9
 end
-local function text_reader(head, size_of)
-    return function(data, at)
-        need(data, at, head)
-        local size = size_of(data, at + 1)
-        need(data, at, head + size)
-        return sub(data, at + head, at + head + size - 1), at + head + size
+local function string_reader(header_size, size_of)
+    return function(data, pos)
+        require_bytes(data, pos, header_size)
+        local size = size_of(data, pos + 1)
+        require_bytes(data, pos, header_size + size)
+        return sub(data, pos + header_size, pos + header_size + size - 1), pos + header_size + size
     end
 end
-readers[0xd9] = text_reader(2, byte)
-readers[0xda] = text_reader(3, read_two)
-readers[0xdb] = text_reader(5, read_four)
-local function table_reader(head, size_of, read)
-    return function(data, at, slots)
-        need(data, at, head)
+readers[0xd9] = string_reader(2, byte)
+readers[0xda] = string_reader(3, read_uint16)
+readers[0xdb] = string_reader(5, read_uint32)
+local function table_reader(header_size, size_of, read)
+    return function(data, pos, slots)
+        require_bytes(data, pos, header_size)
         local items
-        items, at = read(data, at + head, size_of(data, at + 1), slots)
-        return items, at
+        items, pos = read(data, pos + header_size, size_of(data, pos + 1), slots)
+        return items, pos
     end
 end
-readers[0xdc] = table_reader(3, read_two, unpack_array)
-readers[0xdd] = table_reader(5, read_four, unpack_array)
-readers[0xde] = table_reader(3, read_two, unpack_map)
-readers[0xdf] = table_reader(5, read_four, unpack_map)
-function unpack_value(data, at, slots)
-    local kind = byte(data, at)
+readers[0xdc] = table_reader(3, read_uint16, unpack_array)
+readers[0xdd] = table_reader(5, read_uint32, unpack_array)
+readers[0xde] = table_reader(3, read_uint16, unpack_map)
+readers[0xdf] = table_reader(5, read_uint32, unpack_map)
+function unpack_value(data, pos, slots)
+    local kind = byte(data, pos)
     if not kind then raise('Missing bytes in input.') end
-    if slots + 1 > SLOTS_MAX then
+    if slots + 1 > STACK_SLOTS_MAX then
         raise('stack overflow (too many return values at once; '
             .. 'use unpack_one or unpack_limit instead.)')
     end
-    if kind < 0x80 then return kind, at + 1 end
-    if kind >= 0xe0 then return kind - 256, at + 1 end
+    if kind < 0x80 then return kind, pos + 1 end
+    if kind >= 0xe0 then return kind - 256, pos + 1 end
     local read, value = readers[kind], nil
     if read then
-        value, at = read(data, at, slots)
+        value, pos = read(data, pos, slots)
     elseif kind >= 0xc0 then
         raise('Bad data format in input.')
     elseif kind >= 0xa0 then
         local size = kind - 0xa0
-        need(data, at, 1 + size)
-        value, at = sub(data, at + 1, at + size), at + 1 + size
+        require_bytes(data, pos, 1 + size)
+        value, pos = sub(data, pos + 1, pos + size), pos + 1 + size
     elseif kind >= 0x90 then
-        value, at = unpack_array(data, at + 1, kind - 0x90, slots)
+        value, pos = unpack_array(data, pos + 1, kind - 0x90, slots)
     else
-        value, at = unpack_map(data, at + 1, kind - 0x80, slots)
+        value, pos = unpack_map(data, pos + 1, kind - 0x80, slots)
     end
-    return value, at
+    return value, pos
 end
 
-local function in_32_bits(n)
+local function to_int32(n)
     n = n % TWO_32
     return n >= 2147483648 and n - TWO_32 or n
 end
 local function unpack_all(data, limit, offset, slots)
     if offset < 0 or limit < 0 then
-        fail('Invalid request to unpack with offset of ' .. in_32_bits(offset)
-            .. ' and limit of ' .. in_32_bits(#data) .. '.')
+        fail('Invalid request to unpack with offset of ' .. to_int32(offset)
+            .. ' and limit of ' .. to_int32(#data) .. '.')
     elseif offset > #data then
-        fail('Start offset ' .. in_32_bits(offset) .. ' greater than input length ' .. #data .. '.')
+        fail('Start offset ' .. to_int32(offset) .. ' greater than input length ' .. #data .. '.')
     end
     local is_all = limit == 0 and offset == 0
     if is_all then limit = INT_MAX end
-    local results, found, at = {}, 0, offset + 1
+    local results, found, pos = {}, 0, offset + 1
     local first = is_all and 0 or 1
-    while at <= #data and found < limit do
-        local ok, value, stop = pcall(unpack_value, data, at, slots + found)
-        if not ok then fail_with(value) end
-        found, at = found + 1, stop
+    while pos <= #data and found < limit do
+        local ok, value, stop = pcall(unpack_value, data, pos, slots + found)
+        if not ok then rethrow_at_caller(value) end
+        found, pos = found + 1, stop
         results[first + found] = value
     end
     if not is_all then
-        if slots + found + 1 > SLOTS_MAX then
+        if slots + found + 1 > STACK_SLOTS_MAX then
             fail('stack overflow (in function mp_unpack_full)')
         end
-        results[1] = at > #data and -1 or at - 1
+        results[1] = pos > #data and -1 or pos - 1
     end
     return results, first + found
 end

@@ -8,7 +8,7 @@ local function differs(got, expected) return got ~= expected end
 local TWO_32 = 2^32
 
 -- Windows appends the kind of a NaN, as in "-nan(ind)".
-local function text_of_number(number) return (match(tostring(number), '^[^(]*')) end
+local function format_number(number) return (match(tostring(number), '^[^(]*')) end
 
 -- string.format. Lua converts integers to `long`, which has 32 bits on Windows. On ARM, converting
 -- a negative number to `unsigned long` gives 0.
@@ -61,13 +61,13 @@ if differs(format('%d %x', 2^40, -1), '1099511627776 ffffffffffffffff') then
             local count = precision ~= '' and tonumber('0' .. sub(precision, 2))
             text = format_integer(number, flags, tonumber(width) or 0, count, kind)
         elseif find(kind, '[eEfgG]') and number - number ~= 0 then
-            local minus, word = match(text_of_number(number), '^(%-?)(.*)')
-            text = padded(sign_of(minus == '-', flags) .. word, flags, tonumber(width) or 0)
+            local minus, name = match(format_number(number), '^(%-?)(.*)')
+            text = padded(sign_of(minus == '-', flags) .. name, flags, tonumber(width) or 0)
         else
-            if value ~= value then value = text_of_number(value) end
+            if value ~= value then value = format_number(value) end
             return built_in('%' .. flags .. width .. precision .. kind, value)
         end
-        return find(kind, '[XEG]') and strings.upper(text) or text
+        return find(kind, '[XEG]') and string_library.upper(text) or text
     end
     local function is_portable(values)
         for index = 2, #values do
@@ -86,14 +86,14 @@ if differs(format('%d %x', 2^40, -1), '1099511627776 ffffffffffffffff') then
             return (format_one(values[index], ...))
         end))
     end
-    strings.format = format
+    string_library.format = format
 end
 
 -- tonumber. With a base, Lua calls `strtoul`, whose result has 32 bits on Windows.
 if differs(tonumber('10000000000', 16), 2^40) then
     function G.tonumber(...)
         local number, text, base = tonumber(...), ...
-        base = number and base and as_int(tonumber(base))
+        base = number and base and to_int32(tonumber(base))
         if not base or base == 10 then return number end
         local sign, digits = match(text, '([+-]?)([0-9A-Za-z]+)')
         local high, low = 0, 0
@@ -111,7 +111,7 @@ end
 if differs(match(tostring(G), '0x'), '0x') then
     function G.tostring(...)
         local text, value = tostring(...), ...
-        if type(value) == 'number' and value ~= value then return (text_of_number(value)) end
+        if type(value) == 'number' and value ~= value then return (format_number(value)) end
         local meta = real_metatable(value)
         if type(value) == 'string' or meta and rawget(meta, '__tostring') then return text end
         local kind, address = match(text, '^(%l+): 0*x?(%x+)$')
@@ -141,28 +141,28 @@ if differs(find('\192\201\224\233', '%a'), nil) then
 
     -- Return a pattern with ranges instead of classes. A malformed pattern stays malformed.
     local function without_classes(pattern)
-        local pieces, at, set_start = {}, 1, nil
-        while at <= #pattern do
-            local piece = match(pattern, '^%%.', at) or sub(pattern, at, at)
+        local parts, pos, set_start = {}, 1, nil
+        while pos <= #pattern do
+            local part = match(pattern, '^%%.', pos) or sub(pattern, pos, pos)
             if not set_start then
-                piece = match(pattern, '^%%b..', at) or match(pattern, '^%[%^?', at) or piece
-                if sub(piece, 1, 1) == '[' then set_start = at + #piece end
-                pieces[#pieces + 1] = RANGES[piece] and '[' .. RANGES[piece] .. ']' or piece
-            elseif piece == ']' and at > set_start then
-                pieces[#pieces + 1], set_start = piece, nil
+                part = match(pattern, '^%%b..', pos) or match(pattern, '^%[%^?', pos) or part
+                if sub(part, 1, 1) == '[' then set_start = pos + #part end
+                parts[#parts + 1] = RANGES[part] and '[' .. RANGES[part] .. ']' or part
+            elseif part == ']' and pos > set_start then
+                parts[#parts + 1], set_start = part, nil
             else
                 -- If a range ends with "%", the next character isn't a class.
-                piece = #piece == 1 and (match(pattern, '^.%-%%.', at)
-                    or match(pattern, '^.%-[^%]]', at)) or piece
-                pieces[#pieces + 1] = RANGES[piece] or piece
+                part = #part == 1 and (match(pattern, '^.%-%%.', pos)
+                    or match(pattern, '^.%-[^%]]', pos)) or part
+                parts[#parts + 1] = RANGES[part] or part
             end
-            at = at + #piece
+            pos = pos + #part
         end
-        return concat(pieces)
+        return concat(parts)
     end
     local CACHED_MAX = 200
     local cache, cached_count = {}, 0
-    local function translated(pattern)
+    local function cached_without_classes(pattern)
         local found = cache[pattern] or without_classes(pattern)
         if not cache[pattern] and #pattern <= CACHED_MAX then
             if cached_count == CACHED_MAX then cache, cached_count = {}, 0 end
@@ -172,21 +172,21 @@ if differs(find('\192\201\224\233', '%a'), nil) then
     end
     for _, name in ipairs{'find', 'match', 'gmatch', 'gfind', 'gsub'} do
         local plain = string[name]
-        strings[name] = function(...)
+        string_library[name] = function(...)
             local text, pattern, _, is_literal = ...
             check_pattern(pattern)
             if type(pattern) ~= 'string' or name == 'find' and is_literal
                     or not find(pattern, '%', 1, true) then
                 return plain(...)
             end
-            return plain(text, translated(pattern), select(3, ...))
+            return plain(text, cached_without_classes(pattern), select(3, ...))
         end
         -- The libraries, which are loaded later, take their functions from this table.
-        string[name] = strings[name]
+        string[name] = string_library[name]
     end
     for name, letters in next, {lower = '[A-Z]+', upper = '[a-z]+'} do
         local plain = string[name]
-        strings[name] = function(...)
+        string_library[name] = function(...)
             local converted = plain(...)
             if not find(..., '[\128-\255]') then return converted end
             return (gsub(..., letters, plain))

@@ -4,115 +4,115 @@
 
 -- This field marks an error that was already counted when its command failed. As in Redis, it is
 -- visible to scripts.
-local COUNTED = 'ignore_error_stats_update'
+local ALREADY_COUNTED_FIELD = 'ignore_error_stats_update'
 
 -- Decoding: command replies to Lua values.
 local decode
-local function decode_items(raw, at, count)
+local function decode_items(raw, pos, count)
     local items = {}
     for i = 1, count do
-        local size, start = match(raw, '^%$(%d+)\r\n()', at)
+        local size, start = match(raw, '^%$(%d+)\r\n()', pos)
         if size then
-            at = start + size
-            items[i] = sub(raw, start, at - 1)
-            at = at + 2
+            pos = start + size
+            items[i] = sub(raw, start, pos - 1)
+            pos = pos + 2
         else
-            items[i], at = decode(raw, at)
+            items[i], pos = decode(raw, pos)
         end
     end
-    return items, at
+    return items, pos
 end
-function decode(raw, at)
+function decode(raw, pos)
     local kind, line
-    kind, line, at = match(raw, '^(.)([^\r]*)\r\n()', at)
+    kind, line, pos = match(raw, '^(.)([^\r]*)\r\n()', pos)
     if kind == '$' then
         local size = tonumber(line)
-        if size < 0 then return false, at end
-        return sub(raw, at, at + size - 1), at + size + 2
-    elseif kind == ':' then return tonumber(line), at
-    elseif kind == '+' then return {ok = line}, at
-    elseif kind == '-' then return {err = line, [COUNTED] = true}, at
+        if size < 0 then return false, pos end
+        return sub(raw, pos, pos + size - 1), pos + size + 2
+    elseif kind == ':' then return tonumber(line), pos
+    elseif kind == '+' then return {ok = line}, pos
+    elseif kind == '-' then return {err = line, [ALREADY_COUNTED_FIELD] = true}, pos
     elseif kind == '*' then
         local count = tonumber(line)
-        if count < 0 then return false, at end
-        return decode_items(raw, at, count)
-    elseif kind == '_' then return nil, at
-    elseif kind == '#' then return line == 't', at
+        if count < 0 then return false, pos end
+        return decode_items(raw, pos, count)
+    elseif kind == '_' then return nil, pos
+    elseif kind == '#' then return line == 't', pos
     elseif kind == ',' then
         local n = line == 'inf' and 1/0 or line == '-inf' and -1/0 or tonumber(line) or 0/0
-        return {double = n}, at
-    elseif kind == '(' then return {big_number = line}, at
+        return {double = n}, pos
+    elseif kind == '(' then return {big_number = line}, pos
     elseif kind == '=' then
         local size = tonumber(line)
-        local text = sub(raw, at, at + size - 1)
-        return {verbatim_string = {format = sub(text, 1, 3), string = sub(text, 5)}}, at + size + 2
+        local text = sub(raw, pos, pos + size - 1)
+        return {verbatim_string = {format = sub(text, 1, 3), string = sub(text, 5)}}, pos + size + 2
     elseif kind == '%' then
         local map = {}
         for _ = 1, tonumber(line) do
             local k, v
-            k, at = decode(raw, at)
-            v, at = decode(raw, at)
+            k, pos = decode(raw, pos)
+            v, pos = decode(raw, pos)
             if k ~= nil then map[k] = v end
         end
-        return {map = map}, at
+        return {map = map}, pos
     elseif kind == '|' then
         -- Skip the RESP3 attributes that precede the reply.
-        for _ = 1, 2 * tonumber(line) do line, at = decode(raw, at) end
-        return decode(raw, at)
+        for _ = 1, 2 * tonumber(line) do line, pos = decode(raw, pos) end
+        return decode(raw, pos)
     end
     local set = {}
     for _ = 1, tonumber(line) do
         local k
-        k, at = decode(raw, at)
+        k, pos = decode(raw, pos)
         if k ~= nil then set[k] = true end
     end
-    return {set = set}, at
+    return {set = set}, pos
 end
 
-local function in_one_line(text) return (gsub(text, '[\r\n]', ' ')) end
+local function replace_newlines(text) return (gsub(text, '[\r\n]', ' ')) end
 
 -- A reply can be much larger than the memory its values use, because one value can appear many
 -- times. After each megabyte, check with the host that the client's output limit still allows it.
-local STEP_BYTES = 2^20
-local DROPPED = {}
-local reply_bytes, next_question
-local function ask()
-    next_question = reply_bytes + STEP_BYTES
-    if not host_service('may_send', reply_bytes) then error(DROPPED, 0) end
+local OUTPUT_CHECK_INTERVAL_BYTES = 2^20
+local REPLY_DROPPED = {}
+local reply_bytes, next_check_bytes
+local function check_output_limit()
+    next_check_bytes = reply_bytes + OUTPUT_CHECK_INTERVAL_BYTES
+    if not host_service('may_send', reply_bytes) then error(REPLY_DROPPED, 0) end
 end
 
 -- Formatting a number is the slowest part of a reply, so the lines for small ones are cached.
-local function lines_of(form)
+local function header_cache(header_format)
     return setmetatable({}, {__index = function(lines, number)
-        local line = format(form, number)
+        local line = format(header_format, number)
         if number >= -2 and number < 1000 and number % 1 == 0 then lines[number] = line end
         return line
     end})
 end
-local integer_lines, text_lines = lines_of(':%d\r\n'), lines_of('$%d\r\n')
-local array_lines = lines_of('*%d\r\n')
+local integer_headers, bulk_headers = header_cache(':%d\r\n'), header_cache('$%d\r\n')
+local array_headers = header_cache('*%d\r\n')
 
 -- Encoding: Lua values to replies.
 local encode
-local function encode_items(out, value, protocol, is_three, slots)
-    local place, count = #out + 1, 0
-    out[place] = ''
+local function encode_items(out, value, protocol, is_resp3, slots)
+    local position, count = #out + 1, 0
+    out[position] = ''
     for index, item in ipairs(value) do
         count = index
-        encode(out, item, protocol, is_three, slots + 1)
+        encode(out, item, protocol, is_resp3, slots + 1)
     end
-    out[place] = array_lines[count]
+    out[position] = array_headers[count]
 end
 -- Encode a table whose fields denote a special reply type. Returns false if it has no such field.
-local function encode_marked(out, value, protocol, is_three, slots)
+local function encode_special_table(out, value, protocol, is_resp3, slots)
     local got = rawget(value, 'err')
     if type(got) == 'string' then
-        out[#out + 1] = '-' .. in_one_line(got) .. '\r\n'
+        out[#out + 1] = '-' .. replace_newlines(got) .. '\r\n'
         return true
     end
     got = rawget(value, 'ok')
     if type(got) == 'string' then
-        out[#out + 1] = '+' .. in_one_line(got) .. '\r\n'
+        out[#out + 1] = '+' .. replace_newlines(got) .. '\r\n'
         return true
     end
     got = rawget(value, 'double')
@@ -133,8 +133,8 @@ local function encode_marked(out, value, protocol, is_three, slots)
         for _ in next, got do count = count + 1 end
         out[#out + 1] = protocol == 3 and '%' .. count .. '\r\n' or '*' .. 2 * count .. '\r\n'
         for k, v in next, got do
-            encode(out, k, protocol, is_three, slots + 4)
-            encode(out, v, protocol, is_three, slots + 3)
+            encode(out, k, protocol, is_resp3, slots + 4)
+            encode(out, v, protocol, is_resp3, slots + 3)
         end
         return true
     end
@@ -143,12 +143,12 @@ local function encode_marked(out, value, protocol, is_three, slots)
         local count = 0
         for _ in next, got do count = count + 1 end
         out[#out + 1] = (protocol == 3 and '~' or '*') .. count .. '\r\n'
-        for k in next, got do encode(out, k, protocol, is_three, slots + 3) end
+        for k in next, got do encode(out, k, protocol, is_resp3, slots + 3) end
         return true
     end
     got = rawget(value, 'big_number')
     if type(got) == 'string' then
-        got = in_one_line(got)
+        got = replace_newlines(got)
         out[#out + 1] = protocol == 3 and '(' .. got .. '\r\n'
             or '$' .. #got .. '\r\n' .. got .. '\r\n'
         return true
@@ -167,7 +167,7 @@ local function encode_marked(out, value, protocol, is_three, slots)
     end
     return false
 end
-function encode(out, value, protocol, is_three, slots)
+function encode(out, value, protocol, is_resp3, slots)
     -- Emulate the stack limit of the C implementation. `slots` counts the stack slots that it would
     -- have used.
     if slots > 7995 then
@@ -177,35 +177,35 @@ function encode(out, value, protocol, is_three, slots)
     local kind = type(value)
     -- Every value takes at least three bytes.
     reply_bytes = reply_bytes + (kind == 'string' and #value or 3)
-    if reply_bytes > next_question then ask() end
+    if reply_bytes > next_check_bytes then check_output_limit() end
     local null = protocol == 3 and '_\r\n' or '$-1\r\n'
     if kind == 'string' then
         local last = #out
-        out[last + 1], out[last + 2], out[last + 3] = text_lines[#value], value, '\r\n'
+        out[last + 1], out[last + 2], out[last + 3] = bulk_headers[#value], value, '\r\n'
     elseif kind == 'number' then
-        local whole = value % 1 == 0 and value or value < 0 and ceil(value) or floor(value)
-        if value ~= value or whole >= 2^63 or whole < -2^63 then
+        local truncated = value % 1 == 0 and value or value < 0 and ceil(value) or floor(value)
+        if value ~= value or truncated >= 2^63 or truncated < -2^63 then
             out[#out + 1] = ':-9223372036854775808\r\n'
         else
-            out[#out + 1] = integer_lines[whole]
+            out[#out + 1] = integer_headers[truncated]
         end
     elseif kind == 'boolean' then
-        if is_three and protocol == 3 then
+        if is_resp3 and protocol == 3 then
             out[#out + 1] = value and '#t\r\n' or '#f\r\n'
-        elseif is_three then
+        elseif is_resp3 then
             out[#out + 1] = value and ':1\r\n' or ':0\r\n'
         else
             out[#out + 1] = value and ':1\r\n' or null
         end
     elseif kind ~= 'table' then out[#out + 1] = null
     else
-        value = behind[value] or value
+        value = proxy_targets[value] or value
         -- `getmetatable` would miss a metatable whose `__metatable` field is false.
         local is_list = not real_metatable(value) and value.err == nil and value.ok == nil
             and value.double == nil and value.map == nil and value.set == nil
             and value.big_number == nil and value.verbatim_string == nil
-        if is_list or not encode_marked(out, value, protocol, is_three, slots) then
-            encode_items(out, value, protocol, is_three, slots)
+        if is_list or not encode_special_table(out, value, protocol, is_resp3, slots) then
+            encode_items(out, value, protocol, is_resp3, slots)
         end
     end
 end

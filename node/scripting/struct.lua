@@ -2,9 +2,9 @@
 --
 -- Sizes, and the handling of numbers out of range, are those of a 64-bit machine.
 
-local tools = ...
-local fail, fail_argument = tools.fail, tools.fail_argument
-local check_string, check_number = tools.check_string, tools.check_number
+local support = ...
+local fail, fail_argument = support.fail, support.fail_argument
+local check_string, check_number = support.check_string, support.check_number
 local type, select, unpack, tonumber = type, select, unpack, tonumber
 local byte, char, sub, find, rep = string.byte, string.char, string.sub, string.find, string.rep
 local match, reverse, concat = string.match, string.reverse, table.concat
@@ -17,60 +17,60 @@ local IS_INTEGER = {b = true, B = true, h = true, H = true, l = true, L = true, 
 local IS_SIGNED = {b = true, h = true, l = true, i = true}
 
 -- Parse an optional number in the format string. Returns the number and the next position.
-local function read_count(text, at, default)
-    local digits = match(text, '^%d+', at)
-    if not digits then return default, at end
+local function read_count(text, pos, default)
+    local digits = match(text, '^%d+', pos)
+    if not digits then return default, pos end
     if #(match(digits, '[^0].*$') or '') > 10 then fail('integral size overflow') end
     local count = tonumber(digits)
     if count > INT_MAX then fail('integral size overflow') end
-    return count, at + #digits
+    return count, pos + #digits
 end
-local function size_of(option, text, at)
+local function option_size(option, text, pos)
     local size = NUMBER_SIZES[option]
-    if size then return size, at end
+    if size then return size, pos end
     if option == 'c' then
-        size, at = read_count(text, at, 1)
-        return size, at
+        size, pos = read_count(text, pos, 1)
+        return size, pos
     end
     if option == 'i' or option == 'I' then
-        size, at = read_count(text, at, 4)
+        size, pos = read_count(text, pos, 4)
         if size > 32 then fail('integral size ' .. size .. ' is larger than limit of 32') end
-        return size, at
+        return size, pos
     end
-    return 0, at
+    return 0, pos
 end
-local function padding(at, state, option, size)
+local function padding(pos, state, option, size)
     if size == 0 or option == 'c' then return 0 end
     if size > state.align then size = state.align end
     if size == 1 then return 0 end
-    return (tools.conjunction(size - tools.conjunction(at % TWO_32, size - 1), size - 1))
+    return (support.bitwise_and(size - support.bitwise_and(pos % TWO_32, size - 1), size - 1))
 end
-local function control(option, text, at, state)
-    if option == ' ' then return at end
+local function apply_control_option(option, text, pos, state)
+    if option == ' ' then return pos end
     if option == '>' or option == '<' then
-        state.is_big = option == '>'
-        return at
+        state.is_big_endian = option == '>'
+        return pos
     end
     if option ~= '!' then fail_argument(1, "invalid format option '" .. option .. "'") end
     local align
-    align, at = read_count(text, at, 8)
+    align, pos = read_count(text, pos, 8)
     local power = align
     while power > 1 and power % 2 == 0 do power = power / 2 end
     if power ~= 1 then fail('alignment ' .. align .. ' is not a power of 2') end
     state.align = align
-    return at
+    return pos
 end
-local function format_of(count, value)
+local function check_format(count, value)
     return (match(check_string(1, count, value), '^%Z*'))
 end
 
-local function bytes_of_words(high, low)
+local function pack_uint32_pair(high, low)
     local a, b = floor(low / 65536), low % 65536
     local c, d = floor(high / 65536), high % 65536
     return char(b % 256, floor(b / 256), a % 256, floor(a / 256),
         d % 256, floor(d / 256), c % 256, floor(c / 256))
 end
-local function bytes_of_integer(number, size)
+local function pack_integer(number, size)
     if size <= 4 and number > -2^53 and number < 2^53 then
         local low = (number < 0 and ceil(number) or floor(number)) % TWO_32
         local bytes = char(low % 256, floor(low / 256) % 256, floor(low / 65536) % 256,
@@ -87,21 +87,21 @@ local function bytes_of_integer(number, size)
         low = number % TWO_32
         high = (number - low) / TWO_32 % TWO_32
     end
-    local bytes = bytes_of_words(high, low)
+    local bytes = pack_uint32_pair(high, low)
     return size <= 8 and sub(bytes, 1, size) or bytes .. rep('\0', size - 8)
 end
 local struct = {}
 function struct.pack(...)
     local count = select('#', ...)
-    local text = format_of(count, (...))
-    local state = {is_big = false, align = 1}
-    local out, total, at, argument = {}, 0, 1, 2
+    local text = check_format(count, (...))
+    local state = {is_big_endian = false, align = 1}
+    local out, total, pos, argument = {}, 0, 1, 2
     -- Count an extra nil after the arguments, so that errors report the first missing argument as
     -- nil.
     count = count + 1
-    while at <= #text do
-        local option, size = sub(text, at, at)
-        size, at = size_of(option, text, at + 1)
+    while pos <= #text do
+        local option, size = sub(text, pos, pos)
+        size, pos = option_size(option, text, pos + 1)
         local gap = padding(total, state, option, size)
         if gap > 0 then out[#out + 1] = rep('\0', gap) end
         total = total + gap
@@ -110,13 +110,13 @@ function struct.pack(...)
             argument = argument + 1
             local bytes
             if option == 'f' then
-                bytes = sub(bytes_of_words(0, tools.float_bits(number)), 1, 4)
+                bytes = sub(pack_uint32_pair(0, support.float_bits(number)), 1, 4)
             elseif option == 'd' then
-                bytes = bytes_of_words(tools.double_bits(number))
+                bytes = pack_uint32_pair(support.double_bits(number))
             else
-                bytes = bytes_of_integer(number, size)
+                bytes = pack_integer(number, size)
             end
-            out[#out + 1] = state.is_big and reverse(bytes) or bytes
+            out[#out + 1] = state.is_big_endian and reverse(bytes) or bytes
         elseif option == 'x' then
             out[#out + 1] = '\0'
         elseif option == 'c' or option == 's' then
@@ -130,28 +130,28 @@ function struct.pack(...)
                 size = size + 1
             end
         else
-            at = control(option, text, at, state)
+            pos = apply_control_option(option, text, pos, state)
         end
         total = total + size
     end
     return (concat(out))
 end
 
-local function words_of(data, at, size, is_big)
+local function read_uint32_pair(data, pos, size, is_big_endian)
     if size == 8 then
-        local a, b, c, d, e, f, g, h = byte(data, at, at + 7)
-        if is_big then a, b, c, d, e, f, g, h = h, g, f, e, d, c, b, a end
+        local a, b, c, d, e, f, g, h = byte(data, pos, pos + 7)
+        if is_big_endian then a, b, c, d, e, f, g, h = h, g, f, e, d, c, b, a end
         return ((h * 256 + g) * 256 + f) * 256 + e, ((d * 256 + c) * 256 + b) * 256 + a
     elseif size == 4 then
-        local a, b, c, d = byte(data, at, at + 3)
-        if is_big then a, b, c, d = d, c, b, a end
+        local a, b, c, d = byte(data, pos, pos + 3)
+        if is_big_endian then a, b, c, d = d, c, b, a end
         return 0, ((d * 256 + c) * 256 + b) * 256 + a
     elseif size == 1 then
-        return 0, (byte(data, at))
+        return 0, (byte(data, pos))
     end
     local high, low = 0, 0
-    local first, last, step = at + size - 1, at, -1
-    if is_big then first, last, step = at, at + size - 1, 1 end
+    local first, last, step = pos + size - 1, pos, -1
+    if is_big_endian then first, last, step = pos, pos + size - 1, 1 end
     for i = first, last, step do
         local top = floor(low / 16777216)
         high = high % 16777216 * 256 + top
@@ -159,8 +159,8 @@ local function words_of(data, at, size, is_big)
     end
     return high, low
 end
-local function integer_of(data, at, size, is_big, is_signed)
-    local high, low = words_of(data, at, size, is_big)
+local function read_integer(data, pos, size, is_big_endian, is_signed)
+    local high, low = read_uint32_pair(data, pos, size, is_big_endian)
     if is_signed then
         local power = (size * 8 - 1) % 64
         if power >= 32 then
@@ -174,31 +174,35 @@ end
 function struct.unpack(...)
     local count = select('#', ...)
     local text, data, start = ...
-    text = format_of(count, text)
+    text = check_format(count, text)
     data = check_string(2, count, data)
-    local place = tools.optional_integer(3, count, start, 1) - 1
-    if place == -1 then fail_argument(3, 'offset must be 1 or greater') end
-    local state = {is_big = false, align = 1}
-    local results, found, at = {}, 0, 1
-    local function need(size)
-        if place < 0 or size > #data - place then fail_argument(2, 'data string too short') end
+    local position = support.optional_integer(3, count, start, 1) - 1
+    if position == -1 then fail_argument(3, 'offset must be 1 or greater') end
+    local state = {is_big_endian = false, align = 1}
+    local results, found, pos = {}, 0, 1
+    local function require_bytes(size)
+        if position < 0 or size > #data - position then
+            fail_argument(2, 'data string too short')
+        end
     end
-    while at <= #text do
-        local option, size = sub(text, at, at)
-        size, at = size_of(option, text, at + 1)
-        place = place + padding(place, state, option, size)
-        need(size)
-        if found + 4 > tools.SLOTS_MAX then fail('stack overflow (too many results)') end
+    while pos <= #text do
+        local option, size = sub(text, pos, pos)
+        size, pos = option_size(option, text, pos + 1)
+        position = position + padding(position, state, option, size)
+        require_bytes(size)
+        if found + 4 > support.STACK_SLOTS_MAX then fail('stack overflow (too many results)') end
         if IS_INTEGER[option] then
             found = found + 1
-            results[found] = integer_of(data, place + 1, size, state.is_big, IS_SIGNED[option])
+            results[found] =
+                read_integer(data, position + 1, size, state.is_big_endian, IS_SIGNED[option])
         elseif option == 'f' then
             found = found + 1
-            local _, low = words_of(data, place + 1, 4, state.is_big)
-            results[found] = tools.float_of(low)
+            local _, low = read_uint32_pair(data, position + 1, 4, state.is_big_endian)
+            results[found] = support.float_from_bits(low)
         elseif option == 'd' then
             found = found + 1
-            results[found] = tools.double_of(words_of(data, place + 1, 8, state.is_big))
+            results[found] = support.double_from_bits(
+                read_uint32_pair(data, position + 1, 8, state.is_big_endian))
         elseif option == 'c' then
             if size == 0 then
                 size = found > 0 and tonumber(results[found])
@@ -210,36 +214,36 @@ function struct.unpack(...)
                     size = 2^63
                 end
                 size = floor(size)
-                need(size)
+                require_bytes(size)
             end
             found = found + 1
-            results[found] = sub(data, place + 1, place + size)
+            results[found] = sub(data, position + 1, position + size)
         elseif option == 's' then
-            local stop = find(data, '\0', place + 1, true)
+            local stop = find(data, '\0', position + 1, true)
             if not stop then fail('unfinished string in data') end
             found = found + 1
-            results[found] = sub(data, place + 1, stop - 1)
-            size = stop - place
+            results[found] = sub(data, position + 1, stop - 1)
+            size = stop - position
         elseif option ~= 'x' then
-            at = control(option, text, at, state)
+            pos = apply_control_option(option, text, pos, state)
         end
-        place = place + size
+        position = position + size
     end
-    results[found + 1] = place + 1
+    results[found + 1] = position + 1
     return unpack(results, 1, found + 1)
 end
 
 function struct.size(...)
-    local text = format_of(select('#', ...), (...))
-    local state = {is_big = false, align = 1}
-    local total, at = 0, 1
-    while at <= #text do
-        local option, size = sub(text, at, at)
-        size, at = size_of(option, text, at + 1)
+    local text = check_format(select('#', ...), (...))
+    local state = {is_big_endian = false, align = 1}
+    local total, pos = 0, 1
+    while pos <= #text do
+        local option, size = sub(text, pos, pos)
+        size, pos = option_size(option, text, pos + 1)
         total = total + padding(total, state, option, size)
         if option == 's' then fail_argument(1, "option 's' has no fixed size") end
         if option == 'c' and size == 0 then fail_argument(1, "option 'c0' has no fixed size") end
-        if not find(option, '%w') then at = control(option, text, at, state) end
+        if not find(option, '%w') then pos = apply_control_option(option, text, pos, state) end
         total = total + size
     end
     return total

@@ -7,62 +7,62 @@
 -- * Metamethods of a script's tables are never called.
 -- * Values that aren't plain data are rejected.
 --
--- Each library receives the `tools` table as its argument and returns its own table.
+-- Each library receives the `support` table as its argument and returns its own table.
 
-local behind = ...
+local proxy_targets = ...
 local type, tostring, tonumber, error, rawget = type, tostring, tonumber, error, rawget
 local getinfo, format, byte = debug.getinfo, string.format, string.byte
 local floor, ceil, frexp, ldexp = math.floor, math.ceil, math.frexp, math.ldexp
-local OWN = getinfo(1, 'S').source
+local OWN_SOURCE = getinfo(1, 'S').source
 local TWO_32, HUGE = 2^32, math.huge
 local function has_sign(number) return byte(format('%g', number)) == 45 end
 -- The sign of 0/0 depends on the platform.
 local NAN = 0/0
 if has_sign(NAN) then NAN = -NAN end
-local tools = {behind = behind, SLOTS_MAX = 8000}
+local support = {proxy_targets = proxy_targets, STACK_SLOTS_MAX = 8000}
 
 -- Return the stack level of the library's caller, which is the first frame outside the libraries.
 local function caller_level()
     local level = 3
     while true do
-        local facts = getinfo(level, 'S')
-        if not facts or facts.source ~= OWN then return level - 1 end
+        local info = getinfo(level, 'S')
+        if not info or info.source ~= OWN_SOURCE then return level - 1 end
         level = level + 1
     end
 end
 local function fail(text)
-    local facts = getinfo(caller_level(), 'Sl')
-    if facts and facts.currentline > 0 then
-        text = facts.short_src .. ':' .. facts.currentline .. ': ' .. text
+    local info = getinfo(caller_level(), 'Sl')
+    if info and info.currentline > 0 then
+        text = info.short_src .. ':' .. info.currentline .. ': ' .. text
     end
     error(text, 0)
 end
-tools.fail = fail
--- Raise an error from deeply nested code. `fail_with` adds the caller's location after the stack
--- has unwound.
-function tools.raise(text) error({problem = text}, 0) end
-function tools.fail_with(failure)
+support.fail = fail
+-- Raise an error from deeply nested code. `rethrow_at_caller` adds the caller's location after the
+-- stack has unwound.
+function support.raise(text) error({problem = text}, 0) end
+function support.rethrow_at_caller(failure)
     local problem = type(failure) == 'table' and rawget(failure, 'problem')
     if problem then fail(problem) end
     error(failure, 0)
 end
 local function fail_argument(index, text)
-    local facts = getinfo(caller_level() - 1, 'n')
-    if facts and facts.namewhat == 'method' then
+    local info = getinfo(caller_level() - 1, 'n')
+    if info and info.namewhat == 'method' then
         index = index - 1
         if index == 0 then
-            fail("calling '" .. facts.name .. "' on bad self (" .. text .. ')')
+            fail("calling '" .. info.name .. "' on bad self (" .. text .. ')')
         end
     end
-    local name = facts and facts.name or '?'
+    local name = info and info.name or '?'
     fail('bad argument #' .. index .. " to '" .. name .. "' (" .. text .. ')')
 end
-tools.fail_argument = fail_argument
-local function fail_type(index, count, value, wanted)
+support.fail_argument = fail_argument
+local function fail_type(index, count, value, expected)
     local got = index > count and 'no value' or type(value)
-    fail_argument(index, wanted .. ' expected, got ' .. got)
+    fail_argument(index, expected .. ' expected, got ' .. got)
 end
-function tools.check_string(index, count, value)
+function support.check_string(index, count, value)
     if type(value) == 'string' then return value end
     if type(value) ~= 'number' then fail_type(index, count, value, 'string') end
     return tostring(value)
@@ -73,21 +73,21 @@ local function check_number(index, count, value)
     if not number then fail_type(index, count, value, 'number') end
     return number
 end
-tools.check_number = check_number
+support.check_number = check_number
 local function check_integer(index, count, value)
     local number = check_number(index, count, value)
     if number ~= number or number >= 2^63 or number < -2^63 then return -2^63 end
     return number < 0 and ceil(number) or floor(number)
 end
-tools.check_integer = check_integer
-function tools.optional_integer(index, count, value, default)
+support.check_integer = check_integer
+function support.optional_integer(index, count, value, default)
     if value == nil then return default end
     return (check_integer(index, count, value))
 end
 
 -- Encode a number in the IEEE 754 format with the given fraction and exponent widths. Returns the
 -- upper bits (sign, exponent and upper fraction) and the lower 32 bits.
-local function bits_of(number, fraction_bits, exponent_bits)
+local function encode_ieee754(number, fraction_bits, exponent_bits)
     local top_bits = fraction_bits - 32
     local exponent_max = 2^exponent_bits - 1
     local sign, exponent, fraction = 0, 0, 0
@@ -104,16 +104,18 @@ local function bits_of(number, fraction_bits, exponent_bits)
             local kept_bits = fraction_bits + 1
             if exponent < 1 then kept_bits, exponent = fraction_bits + exponent, 1 end
             local scaled = ldexp(mantissa, kept_bits)
-            local whole = floor(scaled)
-            local rest = scaled - whole
-            if rest > 0.5 or (rest == 0.5 and whole % 2 == 1) then whole = whole + 1 end
-            if whole >= 2^(fraction_bits + 1) then whole, exponent = whole / 2, exponent + 1 end
-            if whole < 2^fraction_bits then
-                exponent, fraction = 0, whole
+            local rounded = floor(scaled)
+            local rest = scaled - rounded
+            if rest > 0.5 or (rest == 0.5 and rounded % 2 == 1) then rounded = rounded + 1 end
+            if rounded >= 2^(fraction_bits + 1) then
+                rounded, exponent = rounded / 2, exponent + 1
+            end
+            if rounded < 2^fraction_bits then
+                exponent, fraction = 0, rounded
             elseif exponent >= exponent_max then
                 exponent, fraction = exponent_max, 0
             else
-                fraction = whole - 2^fraction_bits
+                fraction = rounded - 2^fraction_bits
             end
         end
     end
@@ -124,14 +126,14 @@ local function bits_of(number, fraction_bits, exponent_bits)
     local high = (sign * 2^exponent_bits + exponent) * 2^top_bits + (fraction - low) / TWO_32
     return high, low
 end
-function tools.float_bits(number)
-    local _, low = bits_of(number, 23, 8)
+function support.float_bits(number)
+    local _, low = encode_ieee754(number, 23, 8)
     return low
 end
-function tools.double_bits(number)
+function support.double_bits(number)
     local mantissa, power = frexp(number)
     if power <= -1022 or not (mantissa >= 0.5 and mantissa < 1) then
-        return bits_of(number, 52, 11)
+        return encode_ieee754(number, 52, 11)
     end
     -- Fast path for the common case: a positive, normal, finite number.
     local fraction = mantissa * 2^53 - 2^52
@@ -139,7 +141,7 @@ function tools.double_bits(number)
     return (power + 1022) * 2^20 + (fraction - low) / TWO_32, low
 end
 
-local function number_of(sign, exponent, fraction, fraction_bits, exponent_max)
+local function decode_ieee754(sign, exponent, fraction, fraction_bits, exponent_max)
     local number
     if exponent == exponent_max then
         if fraction ~= 0 then return sign == 1 and -NAN or NAN end
@@ -152,17 +154,17 @@ local function number_of(sign, exponent, fraction, fraction_bits, exponent_max)
     end
     return sign == 1 and -number or number
 end
-function tools.float_of(word)
-    local fraction = word % 2^23
-    local rest = (word - fraction) / 2^23
+function support.float_from_bits(uint32)
+    local fraction = uint32 % 2^23
+    local rest = (uint32 - fraction) / 2^23
     local sign = rest >= 256 and 1 or 0
-    return (number_of(sign, rest - sign * 256, fraction, 23, 255))
+    return (decode_ieee754(sign, rest - sign * 256, fraction, 23, 255))
 end
-function tools.double_of(high, low)
+function support.double_from_bits(high, low)
     local top = high % 2^20
     local rest = (high - top) / 2^20
     local sign = rest >= 2048 and 1 or 0
-    return (number_of(sign, rest - sign * 2048, top * TWO_32 + low, 52, 2047))
+    return (decode_ieee754(sign, rest - sign * 2048, top * TWO_32 + low, 52, 2047))
 end
 
 -- JSON null: a unique sentinel value.
@@ -170,12 +172,12 @@ local null = newproxy(true)
 local null_meta = getmetatable(null)
 null_meta.__tostring = function() return 'userdata: (nil)' end
 null_meta.__metatable = false
-tools.null = null
+support.null = null
 
 -- Bitwise AND of two 32-bit numbers, computed byte by byte with a lookup table.
-local conjunctions
-local function fill_conjunctions()
-    conjunctions = {}
+local and_table
+local function fill_and_table()
+    and_table = {}
     for a = 0, 255 do
         for b = 0, 255 do
             local result = 0
@@ -184,18 +186,18 @@ local function fill_conjunctions()
                 local bit = 2^power
                 if a % (bit * 2) >= bit and b % (bit * 2) >= bit then result = result + bit end
             end
-            conjunctions[a * 256 + b + 1] = result
+            and_table[a * 256 + b + 1] = result
         end
     end
 end
-function tools.conjunction(a, b)
-    if not conjunctions then fill_conjunctions() end
+function support.bitwise_and(a, b)
+    if not and_table then fill_and_table() end
     local a1, b1 = a % 256, b % 256
     local a2, b2 = a % 65536, b % 65536
     local a3, b3 = a % 16777216, b % 16777216
-    return conjunctions[a1 * 256 + b1 + 1]
-        + conjunctions[(a2 - a1) + (b2 - b1) / 256 + 1] * 256
-        + conjunctions[(a3 - a2) / 256 + (b3 - b2) / 65536 + 1] * 65536
-        + conjunctions[(a - a3) / 65536 + (b - b3) / 16777216 + 1] * 16777216
+    return and_table[a1 * 256 + b1 + 1]
+        + and_table[(a2 - a1) + (b2 - b1) / 256 + 1] * 256
+        + and_table[(a3 - a2) / 256 + (b3 - b2) / 65536 + 1] * 65536
+        + and_table[(a - a3) / 65536 + (b - b3) / 16777216 + 1] * 16777216
 end
-return tools
+return support
