@@ -1,27 +1,27 @@
-{{- define "clustrio.size" -}}
+{{- define "clustrio.nodeCount" -}}
 {{ add (mul .Values.shards (add1 .Values.replicas)) .Values.spares }}
 {{- end }}
 
-{{- define "clustrio.secret" -}}
+{{- define "clustrio.secretName" -}}
 {{ .Values.existingSecret | default .Release.Name }}
 {{- end }}
 
 {{- /* The name of the Secret with the certificate, or an empty string if TLS is off. */ -}}
-{{- define "clustrio.tls" -}}
+{{- define "clustrio.tlsSecretName" -}}
 {{ .Values.tls.existingSecret | default (ternary "" (print .Release.Name "-tls") (empty .Values.tls.issuerRef)) }}
 {{- end }}
 
-{{- define "clustrio.host" -}}
+{{- define "clustrio.serviceHost" -}}
 {{ .Release.Name }}.{{ .Release.Namespace }}.svc
 {{- end }}
 
 {{- /* The DNS name of a pod is POD.DOMAIN. */ -}}
-{{- define "clustrio.domain" -}}
+{{- define "clustrio.podDomain" -}}
 {{ .Release.Name }}-nodes.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}
 {{- end }}
 
 {{- /* Maps each user to its rules. */ -}}
-{{- define "clustrio.users" -}}
+{{- define "clustrio.aclRules" -}}
 admin: "~* &* +@all"
 {{- range $name, $rules := .Values.users }}
 {{- if kindIs "string" $rules }}
@@ -31,12 +31,12 @@ admin: "~* &* +@all"
 {{- end }}
 
 {{- /* The keys that the Secret must have, separated by spaces. */ -}}
-{{- define "clustrio.keys" -}}
-cluster-secret{{ range $name, $_ := include "clustrio.users" . | fromYaml }} {{ $name }}-password{{ end }}
+{{- define "clustrio.secretKeys" -}}
+cluster-secret{{ range $name, $_ := include "clustrio.aclRules" . | fromYaml }} {{ $name }}-password{{ end }}
 {{- end }}
 
 {{- /* Converts a quantity such as 2Gi to bytes. Returns 0 for other units than M, G and T. */ -}}
-{{- define "clustrio.bytes" -}}
+{{- define "clustrio.quantityToBytes" -}}
 {{- $units := dict "M" 1e6 "Mi" 1048576 "G" 1e9 "Gi" 1073741824 "T" 1e12 "Ti" 1099511627776 -}}
 {{ mulf (regexFind "^[0-9.]*" .) (get $units (regexFind "[A-Za-z]*$" .)) | int64 }}
 {{- end }}
@@ -48,14 +48,14 @@ app.kubernetes.io/managed-by: {{ .Release.Service }}
 {{- end }}
 
 {{- /* Selects only the node pods. Job pods must not match the Services or the disruption budget. */ -}}
-{{- define "clustrio.nodes" -}}
+{{- define "clustrio.nodeSelectorLabels" -}}
 app.kubernetes.io/name: clustrio
 app.kubernetes.io/instance: {{ .Release.Name }}
 app.kubernetes.io/component: node
 {{- end }}
 
 {{- /* Settings shared by all pods. */ -}}
-{{- define "clustrio.pod" -}}
+{{- define "clustrio.commonPodSpec" -}}
 automountServiceAccountToken: false
 enableServiceLinks: false
 securityContext: {{ toJson .Values.podSecurityContext }}
@@ -73,7 +73,7 @@ imagePullSecrets:
 {{- end }}
 
 {{- /* Settings shared by all containers. */ -}}
-{{- define "clustrio.container" -}}
+{{- define "clustrio.commonContainerSpec" -}}
 {{- /* Helm parses numbers in values files as floats, so a numeric tag would render as 2.0261226e+07. */ -}}
 {{- $tag := .Values.image.tag | default .Chart.AppVersion -}}
 image: "{{ .Values.image.repository }}:{{ ternary (int64 $tag) $tag (kindIs "float64" $tag) }}"
@@ -85,10 +85,10 @@ securityContext:
   capabilities: {drop: [ALL]}
 {{- end }}
 
-{{- define "clustrio.directives" -}}
+{{- define "clustrio.serverConfig" -}}
 {{- $directives := dict "appendonly" .Values.persistence.enabled "save" "" "cluster-durable" .Values.durable }}
 {{- $_ := set $directives "maxmemory-policy" (ternary "noeviction" "allkeys-adaptive" .Values.durable) }}
-{{- if include "clustrio.tls" . }}
+{{- if include "clustrio.tlsSecretName" . }}
 {{- $_ := set $directives "cluster-preferred-endpoint-type" "hostname" }}
 {{- end }}
 {{- range $name, $value := .Values.config }}
@@ -100,7 +100,7 @@ http-port 8080
 aclfile /etc/clustrio/config/users.acl
 cluster-secret-file /etc/clustrio/credentials/cluster-secret
 cluster-secret-scope @{{ .Release.Name }}.{{ .Release.Namespace }}
-{{- if include "clustrio.tls" . }}
+{{- if include "clustrio.tlsSecretName" . }}
 port 0
 tls-port 6379
 tls-cluster yes
@@ -126,7 +126,7 @@ extension /etc/clustrio/extensions/{{ . }}
 {{- end }}
 
 {{- /* Settings that are immutable after installation. */ -}}
-{{- define "clustrio.storage" -}}
-durable={{ .Values.durable }}, tls={{ not (empty (include "clustrio.tls" .)) }}
+{{- define "clustrio.immutableSettings" -}}
+durable={{ .Values.durable }}, tls={{ not (empty (include "clustrio.tlsSecretName" .)) }}
 {{- range $name, $value := .Values.persistence }}, persistence.{{ $name }}={{ $value }}{{ end }}
 {{- end }}

@@ -1,24 +1,25 @@
 {{- /*
 The pod template of a job that runs `clustrio cluster VERB`. It takes a dict with `root` (the chart's
-context), `verb` and `args`. With `waits`, the job first waits until the cluster has formed.
+context), `verb` and `args`. With `waitForCluster`, the job first waits until the cluster has
+formed.
 */ -}}
-{{- define "clustrio.job" -}}
+{{- define "clustrio.jobPodTemplate" -}}
 {{- $verb := .verb }}
 {{- $user := ternary "backup" "admin" (eq $verb "backup") }}
 {{- with .root }}
-{{- $tls := include "clustrio.tls" . }}
+{{- $tls := include "clustrio.tlsSecretName" . }}
 {{- $target := list (print .Release.Name "-nodes:6379") }}
 {{- if $tls }}
-{{- $target = concat (list "--tls" "--cacert=/etc/clustrio/ca.crt" (print "--sni=" (include "clustrio.host" .))) $target }}
+{{- $target = concat (list "--tls" "--cacert=/etc/clustrio/ca.crt" (print "--sni=" (include "clustrio.serviceHost" .))) $target }}
 {{- end }}
 {{- $usesBucket := ne $verb "shape" -}}
 metadata:
   labels: {{ merge (include "clustrio.labels" . | fromYaml) .Values.podLabels | toJson }}
 spec:
-  {{- include "clustrio.pod" . | nindent 2 }}
+  {{- include "clustrio.commonPodSpec" . | nindent 2 }}
   serviceAccountName: {{ and $usesBucket (or .Values.backup.serviceAccountName .Values.serviceAccount.name) | default .Release.Name | quote }}
   restartPolicy: Never
-  {{- if $.waits }}
+  {{- if $.waitForCluster }}
   initContainers:
     - name: wait
       {{- include "clustrio.jobContainer" (list . $user) | nindent 6 }}
@@ -39,7 +40,7 @@ spec:
       projected:
         sources:
           - secret:
-              name: {{ include "clustrio.secret" . | quote }}
+              name: {{ include "clustrio.secretName" . | quote }}
               items: [{key: {{ $user }}-password, path: password}]
           {{- with $tls }}
           - secret:
@@ -51,7 +52,7 @@ spec:
 
 {{- /* Settings shared by the containers of jobs. It takes a list: the chart's context and a user. */ -}}
 {{- define "clustrio.jobContainer" -}}
-{{ include "clustrio.container" (first .) }}
+{{ include "clustrio.commonContainerSpec" (first .) }}
 env:
   - {name: CLUSTRIO_USER, value: {{ last . }}}
   - {name: CLUSTRIO_PASSWORD_FILE, value: /etc/clustrio/password}

@@ -16,13 +16,13 @@ spec:
     spec:
       backoffLimit: {{ ternary 3 0 (eq $verb "backup") }}
       {{- $args := list .Values.backup.destination (ternary (print "--keep=" (int .Values.backup.keep)) "--yes" (eq $verb "backup")) }}
-      template: {{- include "clustrio.job" (dict "root" . "verb" $verb "args" $args) | nindent 8 }}
+      template: {{- include "clustrio.jobPodTemplate" (dict "root" . "verb" $verb "args" $args) | nindent 8 }}
 {{- end }}
 {{- end }}
 {{- with .Values.restore.from }}
 {{- /* --replace lets a retry overwrite the keys of a failed attempt. No client can have written yet. */}}
 {{- $args := list . "--if-awaited" "--replace" "--yes" }}
-{{- $template := include "clustrio.job" (dict "root" $ "verb" "restore" "args" $args "waits" true) }}
+{{- $template := include "clustrio.jobPodTemplate" (dict "root" $ "verb" "restore" "args" $args "waitForCluster" true) }}
 ---
 # This can't be a post-install hook: Helm would first wait for the pods, which aren't ready until
 # the job has finished. Jobs are immutable, so the name changes with the template.

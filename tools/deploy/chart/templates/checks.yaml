@@ -10,12 +10,12 @@
 {{- end }}
 
 {{- $memory := $values.resources | default dict | dig "limits" "memory" "" | toString }}
-{{- $memoryBytes := include "clustrio.bytes" $memory | int64 }}
+{{- $memoryBytes := include "clustrio.quantityToBytes" $memory | int64 }}
 {{- if lt $memoryBytes 128000000 }}
 {{- fail "resources.limits.memory must be 128Mi or more, specified in Mi or Gi, because maxmemory is derived from it" }}
 {{- end }}
 
-{{- if and $values.persistence.enabled (lt (include "clustrio.bytes" $values.persistence.size | int64) (mul 3 $memoryBytes)) }}
+{{- if and $values.persistence.enabled (lt (include "clustrio.quantityToBytes" $values.persistence.size | int64) (mul 3 $memoryBytes)) }}
 {{- fail (printf "persistence.size (%s) must be at least three times resources.limits.memory (%s), or rewriting the AOF would fill the volume: the Kubernetes guide explains how to enlarge volumes" $values.persistence.size $memory) }}
 {{- end }}
 
@@ -24,7 +24,7 @@
 {{- /* `helm upgrade --reuse-values` doesn't apply defaults that are newer than the release. */}}
 {{- $ratio := $values.compressionRatio | default 7 }}
 {{- $neededBytes := mulf 3 $memoryBytes $ratio }}
-{{- if lt (include "clustrio.bytes" $values.persistence.size | float64) $neededBytes }}
+{{- if lt (include "clustrio.quantityToBytes" $values.persistence.size | float64) $neededBytes }}
 {{- fail (printf "persistence.size (%s) must be at least %dMi, which is three times resources.limits.memory (%s) times compressionRatio (%v), because value-compression doesn't shrink the AOF: enlarge the volumes as the Kubernetes guide explains, or set compressionRatio to the ratio of your data" $values.persistence.size (divf $neededBytes 1048576 | ceil | int64) $memory $ratio) }}
 {{- end }}
 {{- end }}
@@ -63,7 +63,7 @@
 {{- if hasKey $values.users "admin" }}
 {{- fail "users.admin cannot be changed, because the chart's jobs depend on it" }}
 {{- end }}
-{{- range $name, $rules := include "clustrio.users" . | fromYaml }}
+{{- range $name, $rules := include "clustrio.aclRules" . | fromYaml }}
 {{- if regexMatch `(?i)(^| )([>#]|(nopass|reset|resetpass)( |$))` $rules }}
 {{- fail (printf "users.%s must only contain permissions: its password is the key %s-password of the Secret" $name $name) }}
 {{- end }}
@@ -88,7 +88,7 @@
 {{- /* `lookup` returns nothing under `helm template`, so skip this check unless the namespace's default ServiceAccount is visible. */}}
 {{- if and $values.existingSecret (lookup "v1" "ServiceAccount" .Release.Namespace "default") }}
 {{- $data := (lookup "v1" "Secret" .Release.Namespace $values.existingSecret).data | default dict }}
-{{- range include "clustrio.keys" . | splitList " " }}
+{{- range include "clustrio.secretKeys" . | splitList " " }}
 {{- if not (get $data .) }}
 {{- fail (printf "existingSecret: there is no Secret %s with the key %s" $values.existingSecret .) }}
 {{- end }}
@@ -97,7 +97,7 @@
 
 {{- with lookup "apps/v1" "StatefulSet" .Release.Namespace .Release.Name }}
 {{- $before := dig "metadata" "annotations" "clustrio/storage" "" . }}
-{{- if and $before (ne $before (include "clustrio.storage" $)) }}
+{{- if and $before (ne $before (include "clustrio.immutableSettings" $)) }}
 {{- fail (printf "durable, persistence and whether TLS is on cannot be changed after installation (currently %s): install a new release with restore.from, or see the Kubernetes guide for how to enlarge volumes" $before) }}
 {{- end }}
 {{- end }}

@@ -12,11 +12,11 @@ data:
     {{- if .Values.restore.from }}
     cluster-await-restore yes
     {{- end }}
-    {{- include "clustrio.directives" . | nindent 4 }}
+    {{- include "clustrio.serverConfig" . | nindent 4 }}
   # The optional second password is for rotation. It has its own key, so that the key that clients
   # read always contains exactly one password.
   users.acl: |
-    {{- $users := include "clustrio.users" . | fromYaml }}
+    {{- $users := include "clustrio.aclRules" . | fromYaml }}
     {{- if not (hasKey $users "default") }}
     user default off
     {{- end }}

@@ -6,7 +6,7 @@
 {{- end }}
 {{- $before := $found.data | default dict }}
 {{- $data := deepCopy $before }}
-{{- range include "clustrio.keys" . | splitList " " }}
+{{- range include "clustrio.secretKeys" . | splitList " " }}
 {{- $_ := set $data . (get $before . | default (randAlphaNum 43 | b64enc)) }}
 {{- end }}
 {{- if not (deepEqual $data $before) }}
@@ -24,7 +24,7 @@ data: {{- toYaml $data | nindent 2 }}
 {{- end }}
 {{- end }}
 {{- if .Values.tls.issuerRef }}
-{{- $host := include "clustrio.host" . }}
+{{- $host := include "clustrio.serviceHost" . }}
 {{- $names := list .Release.Name (trimSuffix ".svc" $host) $host (print $host "." .Values.clusterDomain) }}
 ---
 apiVersion: cert-manager.io/v1
@@ -33,9 +33,9 @@ metadata:
   name: {{ .Release.Name }}
   labels: {{- include "clustrio.labels" . | nindent 4 }}
 spec:
-  secretName: {{ include "clustrio.tls" . }}
+  secretName: {{ include "clustrio.tlsSecretName" . }}
   issuerRef: {{ toJson .Values.tls.issuerRef }}
-  dnsNames: {{ concat $names (list (print "*." (include "clustrio.domain" .))) .Values.tls.extraDnsNames | toJson }}
+  dnsNames: {{ concat $names (list (print "*." (include "clustrio.podDomain" .))) .Values.tls.extraDnsNames | toJson }}
   # Nodes also present the certificate when they connect to each other.
   usages: [digital signature, server auth, client auth]
   privateKey: {algorithm: ECDSA, size: 256, rotationPolicy: Always}

@@ -6,16 +6,16 @@ metadata:
   labels: {{ include "clustrio.labels" . | fromYaml | merge (dict) .Values.serviceMonitor.labels | toJson }}
 spec:
   selector:
-    matchLabels: {{- include "clustrio.nodes" . | nindent 6 }}
+    matchLabels: {{- include "clustrio.nodeSelectorLabels" . | nindent 6 }}
   endpoints:
     - port: http
       basicAuth:
         username: {name: {{ .Release.Name }}-metrics, key: username}
-        password: {name: {{ include "clustrio.secret" . | quote }}, key: metrics-password}
-      {{- with include "clustrio.tls" . }}
+        password: {name: {{ include "clustrio.secretName" . | quote }}, key: metrics-password}
+      {{- with include "clustrio.tlsSecretName" . }}
       scheme: https
       tlsConfig:
-        serverName: {{ include "clustrio.host" $ }}
+        serverName: {{ include "clustrio.serviceHost" $ }}
         ca: {secret: {name: {{ quote . }}, key: ca.crt}}
       {{- end }}
 ---

@@ -1,5 +1,5 @@
-{{- $tls := include "clustrio.tls" . }}
-{{- $hostname := print "$(POD_NAME)." (include "clustrio.domain" .) }}
+{{- $tls := include "clustrio.tlsSecretName" . }}
+{{- $hostname := print "$(POD_NAME)." (include "clustrio.podDomain" .) }}
 {{- $scheme := ternary "HTTP" "HTTPS" (empty $tls) -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -7,24 +7,24 @@ metadata:
   name: {{ .Release.Name }}
   labels: {{- include "clustrio.labels" . | nindent 4 }}
   annotations:
-    clustrio/storage: {{ include "clustrio.storage" . | quote }}
+    clustrio/storage: {{ include "clustrio.immutableSettings" . | quote }}
 spec:
   serviceName: {{ .Release.Name }}-nodes
-  replicas: {{ include "clustrio.size" . }}
+  replicas: {{ include "clustrio.nodeCount" . }}
   # Ordered startup would deadlock: the first pod isn't ready until the others have joined it.
   podManagementPolicy: Parallel
   selector:
-    matchLabels: {{- include "clustrio.nodes" . | nindent 6 }}
+    matchLabels: {{- include "clustrio.nodeSelectorLabels" . | nindent 6 }}
   template:
     metadata:
-      labels: {{ merge (include "clustrio.nodes" . | fromYaml) .Values.podLabels | toJson }}
+      labels: {{ merge (include "clustrio.nodeSelectorLabels" . | fromYaml) .Values.podLabels | toJson }}
       annotations:
-        clustrio/directives: {{ include "clustrio.directives" . | sha256sum | quote }}
+        clustrio/directives: {{ include "clustrio.serverConfig" . | sha256sum | quote }}
         {{- range $name, $value := .Values.podAnnotations }}
         {{ quote $name }}: {{ ternary $value (toJson $value) (kindIs "string" $value) | quote }}
         {{- end }}
     spec:
-      {{- include "clustrio.pod" . | nindent 6 }}
+      {{- include "clustrio.commonPodSpec" . | nindent 6 }}
       serviceAccountName: {{ .Values.serviceAccount.name | default .Release.Name | quote }}
       terminationGracePeriodSeconds: 60
       topologySpreadConstraints:
@@ -33,7 +33,7 @@ spec:
           whenUnsatisfiable: {{ .Values.zoneSpread }}
           nodeTaintsPolicy: Honor
           labelSelector:
-            matchLabels: {{- include "clustrio.nodes" . | nindent 14 }}
+            matchLabels: {{- include "clustrio.nodeSelectorLabels" . | nindent 14 }}
       # Use anti-affinity, because a second spread constraint has no effect on hosts without a zone.
       affinity:
         {{- with omit .Values.affinity "podAntiAffinity" }}
@@ -48,11 +48,11 @@ spec:
               podAffinityTerm:
                 topologyKey: kubernetes.io/hostname
                 labelSelector:
-                  matchLabels: {{- include "clustrio.nodes" . | nindent 20 }}
+                  matchLabels: {{- include "clustrio.nodeSelectorLabels" . | nindent 20 }}
           {{- end }}
       containers:
         - name: node
-          {{- include "clustrio.container" . | nindent 10 }}
+          {{- include "clustrio.commonContainerSpec" . | nindent 10 }}
           env:
             - {name: POD_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
             - {name: POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
@@ -115,7 +115,7 @@ spec:
         {{- end }}
       volumes:
         - {name: config, configMap: {name: {{ .Release.Name }}}}
-        - {name: credentials, secret: {secretName: {{ include "clustrio.secret" . | quote }}}}
+        - {name: credentials, secret: {secretName: {{ include "clustrio.secretName" . | quote }}}}
         - {name: scratch, emptyDir: {}}
         {{- with $tls }}
         - {name: tls, secret: {secretName: {{ quote . }}}}
@@ -155,4 +155,4 @@ metadata:
 spec:
   maxUnavailable: 1
   selector:
-    matchLabels: {{- include "clustrio.nodes" . | nindent 6 }}
+    matchLabels: {{- include "clustrio.nodeSelectorLabels" . | nindent 6 }}

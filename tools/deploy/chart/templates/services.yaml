@@ -4,11 +4,11 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ .Release.Name }}-nodes
-  labels: {{- include "clustrio.nodes" . | nindent 4 }}
+  labels: {{- include "clustrio.nodeSelectorLabels" . | nindent 4 }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
-  selector: {{- include "clustrio.nodes" . | nindent 4 }}
+  selector: {{- include "clustrio.nodeSelectorLabels" . | nindent 4 }}
   ports:
     - {name: redis, port: 6379}
     - {name: bus, port: 16379}
@@ -23,7 +23,7 @@ metadata:
   annotations: {{ toJson .Values.service.annotations }}
 spec:
   type: {{ .Values.service.type }}
-  selector: {{- include "clustrio.nodes" . | nindent 4 }}
+  selector: {{- include "clustrio.nodeSelectorLabels" . | nindent 4 }}
   ports:
     - {name: redis, port: 6379}
 {{- if .Values.networkPolicy.enabled }}
@@ -35,19 +35,19 @@ metadata:
   labels: {{- include "clustrio.labels" . | nindent 4 }}
 spec:
   podSelector:
-    matchLabels: {{- include "clustrio.nodes" . | nindent 6 }}
+    matchLabels: {{- include "clustrio.nodeSelectorLabels" . | nindent 6 }}
   policyTypes: [Ingress]
   ingress:
     - ports: [{port: 16379}]
       from:
         - podSelector:
-            matchLabels: {{- include "clustrio.nodes" . | nindent 14 }}
+            matchLabels: {{- include "clustrio.nodeSelectorLabels" . | nindent 14 }}
     - ports: [{port: 6379}, {port: 8080}]
       {{- with .Values.networkPolicy.clients }}
       from:
         # The nodes and the jobs.
         - podSelector:
-            matchLabels: {{ omit (include "clustrio.nodes" $ | fromYaml) "app.kubernetes.io/component" | toJson }}
+            matchLabels: {{ omit (include "clustrio.nodeSelectorLabels" $ | fromYaml) "app.kubernetes.io/component" | toJson }}
         {{- range . }}
         - {{ toJson . }}
         {{- end }}

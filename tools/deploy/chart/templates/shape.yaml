@@ -14,7 +14,7 @@ spec:
   ttlSecondsAfterFinished: 86400
   {{- $args := list (print "--shards=" (int .Values.shards)) (print "--replicas=" (int .Values.replicas)) }}
   {{- $args = concat $args (list (print "--timeout=" (int .Values.shrinkTimeoutSeconds)) "--wait-empty-except") }}
-  {{- range until (include "clustrio.size" . | int) }}
+  {{- range until (include "clustrio.nodeCount" . | int) }}
   {{- $args = append $args (printf "%s-%d" $.Release.Name .) }}
   {{- end }}
-  template: {{- include "clustrio.job" (dict "root" . "verb" "shape" "args" $args) | nindent 4 }}
+  template: {{- include "clustrio.jobPodTemplate" (dict "root" . "verb" "shape" "args" $args) | nindent 4 }}
