@@ -49,4 +49,4 @@ def failover_steps_script() -> str:
             raise SystemExit(
                 f"docs/assets/failover.js cannot draw this failover: {steps[killed_node]}"
             )
-    return f"const RUNS = {json.dumps(steps)};\n"
+    return f"const FAILOVER_EVENTS = {json.dumps(steps)};\n"
