@@ -148,8 +148,8 @@ def test_data_browser_console_autocompletes_and_blocks_writes_while_locked(
     wait_for_text(page, "#replies", f'"{XSS_PAYLOAD}"')
     # A script in the page has the token, but no more rights than the page shows.
     forged = page.evaluate(
-        "import('./server.js').then(({ ask }) => "
-        "ask('change', { command: ['HSET', 'hash', 'name', 'Eve'], if: [], version: '' }))"
+        "import('./api.js').then(({ callApi }) => "
+        "callApi('change', { command: ['HSET', 'hash', 'name', 'Eve'], if: [], version: '' }))"
     )
     assert forged["is_locked"]
     assert client.call("HGET", "hash", "name") == b"Ada"

@@ -300,7 +300,7 @@ class MemorySample:
             "typical_bytes": typical,
             "size_bounds": bounds,
             "sizes": _histogram_shares(keys, bounds, lambda each: each.size),
-            "lifetimes": _histogram_shares(
+            "ttls": _histogram_shares(
                 keys, _TTL_BUCKETS_MS, lambda it: math.inf if it.ttl_ms is None else it.ttl_ms
             ),
             "uses": _histogram_shares(keys, uses, lambda each: each.use),

@@ -107,7 +107,7 @@ class DataView:
                 return estimate.step(_WORK_PER_REQUEST_S)
             case "pattern", {"pattern": str(pattern)}:
                 return self.sample.pattern_details(pattern)
-            case "neighbours", {"key": str(key)}:
+            case "related", {"key": str(key)}:
                 return self.sample.keys_with_same_pattern(unescape_bytes(key))
             case "search", {"pattern": str(pattern), "cursors": None | dict() as cursors}:
                 return search_keys(self.nodes, pattern, cursors and _parse_cursors(cursors))

@@ -1,62 +1,62 @@
 // The command console, with autocompletion for commands and for keys that the page has loaded.
 
-import { changed, quoted, unlock } from './changes.js';
-import { $, button, fill, h, name } from './dom.js';
-import { ask, known } from './server.js';
-import { sentence, size } from './words.js';
+import { callApi, latest } from './api.js';
+import { $, button, h, renderKeyName, setChildren } from './dom.js';
+import { notifyChanged, quoteArg, unlock } from './edits.js';
+import { formatError, formatSize } from './format.js';
 
-const OFFERS_MAX = 6;
+const SUGGESTIONS_MAX = 6;
 const REPLIES_MAX = 50;
 
 const input = $('command'), history = [];
-let commands = null, offers = [], picked = 0, recalled = 0;
+let commands = null, suggestions = [], selectedIndex = 0, historyOffset = 0;
 
-function offersFor(line) {
+function suggestionsFor(line) {
   const upper = line.toUpperCase(), cells = ({ name: title, usage, summary }) => [h('span.name.cut', h('b', title), h('span.soft', usage.slice(title.length))), h('span.soft.cut', summary)];
   const command = commands.find(each => upper.startsWith(`${each.name} `));
   if (!command) return commands.filter(each => line && each.name.startsWith(upper)).map(each => ({ text: `${each.name} `, cells: cells(each) }));
-  const start = line.slice(command.name.length + 1), listed = [...document.querySelectorAll('#keys a')].map(a => ({ key: new URLSearchParams(a.hash.slice(1)).get('key') }));
-  const seen = new Map([...listed, ...(known.activity?.hot.keys ?? []), ...(known.memory?.largest ?? [])].map(each => [each.key, each]));
-  const keys = start ? [...seen.values()].filter(each => each.key.startsWith(start)).slice(0, OFFERS_MAX - 1) : [];
-  return [...keys.map(each => ({ text: `${command.name} ${quoted(each.key)} `, cells: [h('span.cut', name(each.key)), h('span.soft', each.type && `${each.type}, ${size(each.bytes)}`)] })), { text: input.value, cells: cells(command) }];
+  const prefix = line.slice(command.name.length + 1), listedKeys = [...document.querySelectorAll('#keys a')].map(a => ({ key: new URLSearchParams(a.hash.slice(1)).get('key') }));
+  const loadedKeys = new Map([...listedKeys, ...(latest.activity?.hot.keys ?? []), ...(latest.memory?.largest ?? [])].map(each => [each.key, each]));
+  const keys = prefix ? [...loadedKeys.values()].filter(each => each.key.startsWith(prefix)).slice(0, SUGGESTIONS_MAX - 1) : [];
+  return [...keys.map(each => ({ text: `${command.name} ${quoteArg(each.key)} `, cells: [h('span.cut', renderKeyName(each.key)), h('span.soft', each.type && `${each.type}, ${formatSize(each.bytes)}`)] })), { text: input.value, cells: cells(command) }];
 }
 
-function offer() {
-  offers = Array.isArray(commands) ? offersFor(input.value.trimStart()).slice(0, OFFERS_MAX) : [];
-  picked = Math.max(0, Math.min(picked, offers.length - 1));
-  fill($('offers'), offers.map((each, i) => h('li', { id: `offer${i}`, role: 'option', 'aria-selected': i === picked, onclick: () => accept(i) }, each.cells)));
-  $('offers').hidden = !offers.length;
-  input.ariaExpanded = String(offers.length > 0);
-  offers.length ? input.setAttribute('aria-activedescendant', `offer${picked}`) : input.removeAttribute('aria-activedescendant');
+function showSuggestions() {
+  suggestions = Array.isArray(commands) ? suggestionsFor(input.value.trimStart()).slice(0, SUGGESTIONS_MAX) : [];
+  selectedIndex = Math.max(0, Math.min(selectedIndex, suggestions.length - 1));
+  setChildren($('offers'), suggestions.map((each, i) => h('li', { id: `offer${i}`, role: 'option', 'aria-selected': i === selectedIndex, onclick: () => acceptSuggestion(i) }, each.cells)));
+  $('offers').hidden = !suggestions.length;
+  input.ariaExpanded = String(suggestions.length > 0);
+  suggestions.length ? input.setAttribute('aria-activedescendant', `offer${selectedIndex}`) : input.removeAttribute('aria-activedescendant');
 }
 
-function accept(i) {
-  input.value = offers[i].text;
+function acceptSuggestion(i) {
+  input.value = suggestions[i].text;
   input.focus();
-  picked = 0;
-  offer();
+  selectedIndex = 0;
+  showSuggestions();
 }
 
 input.oninput = async () => {
-  picked = recalled = 0;
+  selectedIndex = historyOffset = 0;
   if (!commands) {
     commands = [];
-    const answer = await ask('commands');
-    commands = answer.error ? null : answer;
+    const response = await callApi('commands');
+    commands = response.error ? null : response;
   }
-  offer();
+  showSuggestions();
 };
 
 input.onkeydown = event => {
   const step = (event.key === 'ArrowDown') - (event.key === 'ArrowUp');
-  if (event.key === 'Tab' && !event.shiftKey && offers.length && offers[picked].text !== input.value) accept(picked);
+  if (event.key === 'Tab' && !event.shiftKey && suggestions.length && suggestions[selectedIndex].text !== input.value) acceptSuggestion(selectedIndex);
   else if (!step) return;
-  else if (recalled || !input.value) {
-    recalled = Math.max(0, Math.min(history.length, recalled - step));
-    input.value = history[history.length - recalled] ?? '';
+  else if (historyOffset || !input.value) {
+    historyOffset = Math.max(0, Math.min(history.length, historyOffset - step));
+    input.value = history[history.length - historyOffset] ?? '';
   } else {
-    picked += step;
-    offer();
+    selectedIndex += step;
+    showSuggestions();
   }
   event.preventDefault();
 };
@@ -67,14 +67,14 @@ $('console').onsubmit = async event => {
   if (!line) return;
   history.push(line);
   input.value = '';
-  recalled = 0;
-  offer();
+  historyOffset = 0;
+  showSuggestions();
   replies.append(row);
   if (replies.children.length > REPLIES_MAX) replies.firstChild.remove();
-  const answer = await ask('console', { line });
-  if (answer.is_locked) row.append(h('span.signal', `Not sent: ${answer.error}. `), button('Unlock', () => unlock(() => ((input.value = line), input.focus()))));
-  else if (answer.error) row.append(h('span.signal', sentence(answer)));
-  else row.append(answer.reply, h('span.soft', answer.node && `  (node ${answer.node})`));
+  const response = await callApi('console', { line });
+  if (response.is_locked) row.append(h('span.signal', `Not sent: ${response.error}. `), button('Unlock', () => unlock(() => ((input.value = line), input.focus()))));
+  else if (response.error) row.append(h('span.signal', formatError(response)));
+  else row.append(response.reply, h('span.soft', response.node && `  (node ${response.node})`));
   replies.scrollTop = replies.scrollHeight;
-  if (answer.may_have_written) changed();
+  if (response.may_have_written) notifyChanged();
 };

@@ -1,23 +1,23 @@
 // Entry point of the "Data" view. The current screen is stored in the URL, so that the Back button
 // and bookmarks work. No requests are made while the page is hidden.
 
-import { showLock, toggleLock } from './changes.js';
+import { callApi, latest, primaries } from './api.js';
 import './console.js';
-import { $, fill, h, href, narrow, say, toast, update } from './dom.js';
-import { showKey } from './key.js';
-import { drawMap, layOut, markTile } from './map.js';
-import { FEW_KEYS, showFew, showLegend, showOverview, showPattern, showSearch } from './screens.js';
-import { ask, known, primaries } from './server.js';
-import { showSide } from './side.js';
-import { number, rounded, sentence } from './words.js';
+import { $, h, narrowScreen, screenHref, setChildren, showHeadline, showToast, updateChildren } from './dom.js';
+import { showLock, toggleLock } from './edits.js';
+import { formatError, formatNumber, roundEstimate } from './format.js';
+import { showKey } from './key-screen.js';
+import { FEW_KEYS_MAX, showAllKeys, showLegend, showOverview, showPattern, showSearch } from './screens.js';
+import { showSidebar } from './sidebar.js';
+import { drawTreemap, highlightTile, layOutTiles } from './treemap.js';
 
-const PULSE_MS = 2000;
+const POLL_INTERVAL_MS = 2000;
 // Resample when the key count has changed by this share, subject to a minimum interval.
-const CHANGED_SHARE = 0.2;
-const SAMPLE_LIFE_MS = 60_000;
+const RESAMPLE_THRESHOLD = 0.2;
+const RESAMPLE_INTERVAL_MIN_MS = 60_000;
 
-const pause = ms => new Promise(resolve => setTimeout(resolve, ms));
-const place = () => new URLSearchParams(location.hash.slice(1));
+const sleep = ms => new Promise(resolve => setTimeout(resolve, ms));
+const urlParams = () => new URLSearchParams(location.hash.slice(1));
 
 async function whenVisible() {
   while (document.hidden) await new Promise(resolve => document.addEventListener('visibilitychange', resolve, { once: true }));
@@ -25,90 +25,90 @@ async function whenVisible() {
 
 // --- screens -------------------------------------------------------------------------------------
 
-let shown = 0, hasFailed = false;
+let latestScreenId = 0, hasFailed = false;
 
-async function show() {
-  const mine = ++shown, isCurrent = () => mine === shown, { memory } = known;
-  const [key, pattern, searched] = ['key', 'pattern', 'search'].map(each => place().get(each));
-  const isHome = (key ?? pattern ?? searched) === null, hasFew = memory?.patterns.length > 0 && memory.keys <= FEW_KEYS;
-  $('inside').hidden = isHome && !hasFew;
+async function showScreen() {
+  const screenId = ++latestScreenId, isCurrent = () => screenId === latestScreenId, { memory } = latest;
+  const [key, pattern, query] = ['key', 'pattern', 'search'].map(each => urlParams().get(each));
+  const isHome = (key ?? pattern ?? query) === null, hasFewKeys = memory?.patterns.length > 0 && memory.keys <= FEW_KEYS_MAX;
+  $('inside').hidden = isHome && !hasFewKeys;
   document.body.classList.toggle('inside', !$('inside').hidden);
-  markTile(pattern);
-  layOut();
+  highlightTile(pattern);
+  layOutTiles();
   hasFailed = false;
   if (key !== null) return void (hasFailed = (await showKey(key, isCurrent)) === false);
-  if (searched !== null) return showSearch(searched, isCurrent);
+  if (query !== null) return showSearch(query, isCurrent);
   if (!memory) return;
-  if (isHome) return hasFew ? showFew(isCurrent) : showOverview();
-  const found = memory.patterns.find(each => each.pattern === pattern);
-  return found ? showPattern(found, isCurrent, () => (location.hash = href('search', pattern))) : showSearch(pattern, isCurrent);
+  if (isHome) return hasFewKeys ? showAllKeys(isCurrent) : showOverview();
+  const group = memory.patterns.find(each => each.pattern === pattern);
+  return group ? showPattern(group, isCurrent, () => (location.hash = screenHref('search', pattern))) : showSearch(pattern, isCurrent);
 }
 
-function showNotes(problem) {
+function showNotes(error) {
   // Both responses may mention the same unreachable node, so keep only the more recent note.
-  const notes = [...(known.activity?.notes ?? []), ...(known.memory?.notes ?? [])];
-  const leads = notes.map(note => note.split(':')[0]);
-  update($('notes'), (problem ? [problem] : notes.filter((_, i) => leads.indexOf(leads[i]) === i)).map(note => h('p', note)));
+  const notes = [...(latest.activity?.notes ?? []), ...(latest.memory?.notes ?? [])];
+  const prefixes = notes.map(note => note.split(':')[0]);
+  updateChildren($('notes'), (error ? [error] : notes.filter((_, i) => prefixes.indexOf(prefixes[i]) === i)).map(note => h('p', note)));
 }
 
 // --- sampling ------------------------------------------------------------------------------------
 
-let sampling = 0, isSampling = false, sampledAt = '';
-const answering = () => primaries().filter(node => node.answers).map(node => node.number).join();
+let latestSamplingId = 0, isSampling = false, sampledPrimaries = '';
+const reachablePrimaries = () => primaries().filter(node => node.answers).map(node => node.number).join();
 
-async function sample(options) {
-  const mine = ++sampling, keysAtStart = known.activity?.keys;
+async function sampleMemory(options) {
+  const samplingId = ++latestSamplingId, keysAtStart = latest.activity?.keys;
   isSampling = true;
-  for (let asked = options; mine === sampling; asked = {}) {
+  for (let request = options; samplingId === latestSamplingId; request = {}) {
     await whenVisible();
-    const isFirst = !known.memory, nodes = answering(), memory = await ask('memory', asked);
-    if (mine !== sampling) return;
+    const isFirst = !latest.memory, nodes = reachablePrimaries(), memory = await callApi('memory', request);
+    if (samplingId !== latestSamplingId) return;
     if (memory.error) break;
-    known.memory = { ...memory, received: Date.now(), keysAtStart };
-    sampledAt = nodes;
-    drawMap();
-    showLegend(sample);
+    latest.memory = { ...memory, receivedAt: Date.now(), keysAtStart };
+    sampledPrimaries = nodes;
+    drawTreemap();
+    showLegend(sampleMemory);
     showNotes();
     // Avoid redrawing a screen while the user is reading it.
-    if (!location.hash || (isFirst && !place().has('search')) || (place().has('pattern') && !memory.is_growing)) show();
+    if (!location.hash || (isFirst && !urlParams().has('search')) || (urlParams().has('pattern') && !memory.is_growing)) showScreen();
     if (!memory.is_growing) break;
   }
   isSampling = false;
 }
 
 function resampleIfNeeded() {
-  const { memory, activity } = known;
+  const { memory, activity } = latest;
   if (isSampling) return;
-  if (!memory || sampledAt !== answering() || memory.notes.some(note => note.startsWith('Node'))) return sample({ again: !memory });
+  if (!memory || sampledPrimaries !== reachablePrimaries() || memory.notes.some(note => note.startsWith('Node'))) return sampleMemory({ again: !memory });
   const difference = Math.abs((activity.keys ?? 0) - (memory.keysAtStart ?? 0));
-  const isOld = Date.now() - memory.received > SAMPLE_LIFE_MS;
-  if (memory.keys <= FEW_KEYS ? difference > 0 : difference > CHANGED_SHARE * memory.keys && (isOld || !memory.is_estimate)) sample({ again: true });
+  const isOld = Date.now() - memory.receivedAt > RESAMPLE_INTERVAL_MIN_MS;
+  if (memory.keys <= FEW_KEYS_MAX ? difference > 0 : difference > RESAMPLE_THRESHOLD * memory.keys && (isOld || !memory.is_estimate)) sampleMemory({ again: true });
 }
 
 // --- polling -------------------------------------------------------------------------------------
 
-function showSource() {
-  const { server, is_cluster, requests_per_second: rate, database, databases } = known.activity, count = primaries().length;
-  update($('source'), [server, is_cluster && `${count} ${count === 1 ? 'primary' : 'primaries'}`, rate != null && `${number(rounded(rate))} requests per second`].filter(Boolean).join(' · '));
+function showServerInfo() {
+  const { server, is_cluster, requests_per_second: rate, database, databases } = latest.activity, count = primaries().length;
+  updateChildren($('source'), [server, is_cluster && `${count} ${count === 1 ? 'primary' : 'primaries'}`, rate != null && `${formatNumber(roundEstimate(rate))} requests per second`].filter(Boolean).join(' · '));
   $('database').hidden = databases.length < 2;
-  update($('database'), databases.map(each => h('option', { value: each, selected: each === database ? '' : null }, `Database ${each}`)));
+  updateChildren($('database'), databases.map(each => h('option', { value: each, selected: each === database ? '' : null }, `Database ${each}`)));
 }
 
-async function pulse() {
-  const activity = await ask('activity');
+async function pollActivity() {
+  const activity = await callApi('activity');
   if (activity.error) {
-    if (!known.memory) say('No data is available.');
-    return showNotes(sentence(activity));
+    if (!latest.memory) showHeadline('No data is available.');
+    return showNotes(formatError(activity));
   }
-  known.activity = activity;
+  latest.activity = activity;
   $('ring').hidden = !activity.has_ring;
-  showSource();
+  showServerInfo();
   showLock(activity);
-  showSide();
+  showSidebar();
   showNotes();
-  if (known.memory) showLegend(sample);
-  if (!location.hash && known.memory?.keys > FEW_KEYS) showOverview();
-  if (hasFailed) show();
+  if (latest.memory) showLegend(sampleMemory);
+  if (!location.hash && latest.memory?.keys > FEW_KEYS_MAX) showOverview();
+  if (hasFailed) showScreen();
   resampleIfNeeded();
 }
 
@@ -117,21 +117,21 @@ async function pulse() {
 onhashchange = async () => {
   if (location.hash === '#more') {
     history.back();
-    return sample({ more: true });
+    return sampleMemory({ more: true });
   }
   // This URL has a new token from another run of the program, so reload to pick it up.
   if (/^#[0-9a-f]{32}$/.test(location.hash)) return location.reload();
   $('map').classList.add('moving');
   // Clear the panel, so that the previous key's buttons can't be clicked while this key loads.
-  fill($('detail'));
-  await show();
+  setChildren($('detail'));
+  await showScreen();
   // Keep the focus in the list, so that Tab moves to the next key.
   if (!document.activeElement.closest('#keys, #console, dialog')) $('headline').focus();
 };
 
 addEventListener('changed', ({ detail: isLarge }) => {
-  show();
-  if (isLarge || known.memory?.keys <= FEW_KEYS) sample({ again: true }).then(show);
+  showScreen();
+  if (isLarge || latest.memory?.keys <= FEW_KEYS_MAX) sampleMemory({ again: true }).then(showScreen);
 });
 
 onkeydown = event => {
@@ -143,16 +143,16 @@ onkeydown = event => {
 
 $('search').onsubmit = event => {
   event.preventDefault();
-  const text = $('find').value, wanted = text && href(text.includes('*') ? 'search' : 'key', text);
-  wanted === location.hash ? show() : (location.hash = wanted);
+  const text = $('find').value, targetHash = text && screenHref(text.includes('*') ? 'search' : 'key', text);
+  targetHash === location.hash ? showScreen() : (location.hash = targetHash);
 };
 
 $('database').onchange = async () => {
-  const answer = await ask('database', { number: Number($('database').value) });
-  if (answer.error) return toast(sentence(answer));
-  known.memory = null;
+  const response = await callApi('database', { number: Number($('database').value) });
+  if (response.error) return showToast(formatError(response));
+  latest.memory = null;
   location.hash = '';
-  pulse();
+  pollActivity();
 };
 
 $('theme').onclick = () => {
@@ -163,13 +163,13 @@ $('theme').onclick = () => {
 $('lock').onclick = toggleLock;
 
 // On a phone, collapse the side panels so that only their one-line summaries are visible.
-narrow.onchange = () => document.querySelectorAll('#side > details').forEach(each => (each.open = !narrow.matches));
-narrow.onchange();
-new ResizeObserver(layOut).observe($('map'));
+narrowScreen.onchange = () => document.querySelectorAll('#side > details').forEach(each => (each.open = !narrowScreen.matches));
+narrowScreen.onchange();
+new ResizeObserver(layOutTiles).observe($('map'));
 
 for (let isFirst = true; ; isFirst = false) {
   await whenVisible();
-  await pulse();
-  if (isFirst && known.activity) show();
-  await pause(PULSE_MS);
+  await pollActivity();
+  if (isFirst && latest.activity) showScreen();
+  await sleep(POLL_INTERVAL_MS);
 }
