@@ -48,7 +48,7 @@ def test_durable_lesson_events_match_its_measured_number() -> None:
     for button, expected_ok_count in enumerate((13, 6)):
         events = json.loads(story_of("durable", button))
         lost = events[-1]["lost"]
-        assert (events[-1]["what"], lost) == ("reads", measure("durable", button))
+        assert (events[-1]["what"], lost) == ("read", measure("durable", button))
         assert sum(event["what"] == "ok" for event in events) == expected_ok_count
     assert json.loads(story_of("slots", 0)) is None
 

@@ -129,7 +129,7 @@ def record_scene(actions: object) -> dict[str, Any]:
     """Run `actions` on the default cluster and return its options (`options`) and `events`."""
     options = {"seed": 7, "size": 6, "replicas": 1, "actions": actions}
     return {
-        "wanted": options,
+        "options": options,
         "events": json.loads(Replay(json.dumps(options)).run(_RECORDING_DURATION_MS)),
     }
 

@@ -75,16 +75,16 @@ class LostWritesScenario(World):
             self.run(_STEP_MS)
         self.run(2 * self.options.timeout_ms)
         self._started_at = self.queue.now
-        self._record_event("led", n=primary.index)
+        self._record_event("promoted", n=primary.index)
         for number in range(
             1, (_BEFORE_PARTITION_MS + _PARTITION_DURATION_MS) // _WRITE_INTERVAL_MS + 1
         ):
             if self.queue.now - self._started_at >= _BEFORE_PARTITION_MS and not self.network.cuts:
                 self._isolate(primary)
-            self._record_event("asks", w=number)
+            self._record_event("sent", write=number)
             self.send_request(number, primary, _KEY, number)
             self.run(_WRITE_INTERVAL_MS)
-        self._record_event("dies", n=primary.index)
+        self._record_event("crashed", n=primary.index)
         self.crash(primary, power_loss=True)
         while self.surviving_writes is None:
             self.run(_STEP_MS)
@@ -93,7 +93,7 @@ class LostWritesScenario(World):
                 self.send_request(_READER_CLIENT_ID, successor, _KEY, None)
 
     def _isolate(self, primary: Node) -> None:
-        self._record_event("cut", n=primary.index)
+        self._record_event("partitioned", n=primary.index)
         for node in self.nodes:
             if node is not primary:
                 self.network.cut(primary.index, node.index)
@@ -105,14 +105,14 @@ class LostWritesScenario(World):
         """Record the promotion of a node to primary."""
         super().on_event(node, event)
         if isinstance(event, BecamePrimary):
-            self._record_event("led", n=node.index)
+            self._record_event("promoted", n=node.index)
 
     def on_log(self, node: Node, begin: int) -> None:
         """Record the writes that a node has executed."""
         super().on_log(node, begin)
         for entry in node.log[begin:]:
             if isinstance(entry, Write):
-                self._record_event("has", n=node.index, w=entry.number)
+                self._record_event("applied", n=node.index, write=entry.number)
                 if node.is_primary and not self._is_durable:
                     self._acknowledge(entry.number)
 
@@ -124,14 +124,14 @@ class LostWritesScenario(World):
         if request.number is None:
             self.surviving_writes = set(value)
             self._record_event(
-                "reads", n=node.index, lost=len(self.promised - self.surviving_writes)
+                "read", n=node.index, lost=len(self.promised - self.surviving_writes)
             )
         elif self._is_durable:
             self._acknowledge(request.number)
 
     def _acknowledge(self, number: int) -> None:
         self.promised.add(number)
-        self._record_event("ok", w=number)
+        self._record_event("ok", write=number)
 
     @property
     def lost(self) -> int:

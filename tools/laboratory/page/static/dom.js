@@ -2,21 +2,21 @@
 
 export const $ = id => document.getElementById(id);
 
-export function svg(tag, attributes = {}) {
+export function createSvg(tag, attributes = {}) {
   const element = document.createElementNS('http://www.w3.org/2000/svg', tag);
   for (const [name, value] of Object.entries(attributes)) element.setAttribute(name, value);
   return element;
 }
 
-const written = new WeakMap();
+const lastHtml = new WeakMap();
 
 // Replace an element's content if it has changed. The caller must escape untrusted strings.
-export function set(element, html) {
-  if (written.get(element) === html) return false;
+export function setHtml(element, html) {
+  if (lastHtml.get(element) === html) return false;
   const active = element.contains(document.activeElement) ? document.activeElement : null;
   const key = active?.dataset.key;
   element.innerHTML = html;
-  written.set(element, html);
+  lastHtml.set(element, html);
   if (key) (element.querySelector(`[data-key="${CSS.escape(key)}"]`) ?? element.querySelector('button'))?.focus();
   return true;
 }
@@ -27,13 +27,13 @@ export function setText(element, text) {
 
 // Cached element sizes. Querying the browser while painting would force a reflow.
 const sizes = new WeakMap();
-const resized = new ResizeObserver(entries => entries.forEach(entry => sizes.delete(entry.target)));
+const resizeObserver = new ResizeObserver(entries => entries.forEach(entry => sizes.delete(entry.target)));
 export function sizeOf(element) {
   if (!sizes.has(element)) {
     sizes.set(element, { w: element.clientWidth, h: element.clientHeight });
-    resized.observe(element);
+    resizeObserver.observe(element);
   }
   return sizes.get(element);
 }
 
-export const calm = matchMedia('(prefers-reduced-motion: reduce)');
+export const reducedMotion = matchMedia('(prefers-reduced-motion: reduce)');

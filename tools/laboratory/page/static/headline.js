@@ -1,97 +1,97 @@
 // The headline: a summary of the cluster's state, the suggested next step and a button to take it.
 
-import { copiesOf, isSilent, serves, slotsOf, unserved } from './nodes.js';
-import { FAULTS, HEARD, escape, evidence, first, isPending, many, nodes, num, ofKeys, planOf, sec, sorted } from './words.js';
+import { FAULT_LABELS, REPLY_EXPLANATIONS, capitalize, describePlan, escapeHtml, formatCount, formatNodeList, formatNumber, formatSeconds, formatShareOfKeys, isPlanPending, sortNumbers, suspicionReason } from './messages.js';
+import { inSyncReplicasOf, isDown, isServing, slotCountOf, unservedSlotCount } from './nodes.js';
 
 // Ignore isolated failures, which can also occur in a healthy cluster.
-const UNWELL_MIN = 3;
+const FAILED_REQUESTS_MIN = 3;
 
-const primaries = n => (n === 1 ? '1 primary' : `${num(n)} primaries`);
+const formatPrimaryCount = n => (n === 1 ? '1 primary' : `${formatNumber(n)} primaries`);
 
 // Describe the current step of failure detection or the election.
-function decision(s, x, candidate) {
+function describeDecision(state, node, candidate) {
   if (candidate) {
     const { votes, needed } = candidate;
     const by = votes.at(-1)?.by;
-    if (!votes.length) return [`Node ${candidate.n} asks: vote for me?`, `It is a replica of node ${candidate.asks}.`];
+    if (!votes.length) return [`Node ${candidate.n} asks: vote for me?`, `It is a replica of node ${candidate.candidateFor}.`];
     if (votes.length >= needed) return [`Node ${by} votes for it, too: a majority.`, `${needed} votes are more than half, so no other replica can win.`];
-    return [votes.length > 1 ? `Node ${by} votes for it, too.` : `Node ${by} votes for node ${candidate.n}.`, `It needs ${many(needed - votes.length, 'more vote')}.`];
+    return [votes.length > 1 ? `Node ${by} votes for it, too.` : `Node ${by} votes for node ${candidate.n}.`, `It needs ${formatCount(needed - votes.length, 'more vote')}.`];
   }
-  const [count, by] = [x.doubts.length, x.doubts.at(-1).by];
-  if (x.failed) return [`They agree: node ${x.n} has failed.`, x.refuses ? 'The other primaries keep serving their keys.' : 'Until another node takes over, all requests are refused.'];
-  if (count === 1) return [`Node ${by} suspects that node ${x.n} has failed.`, `${evidence(s, x)} One report is not enough.`];
-  return [`Node ${by} suspects it, too.`, `${primaries(count)} suspect node ${x.n}; ${x.needed} must agree.`];
+  const [count, by] = [node.failureReports.length, node.failureReports.at(-1).by];
+  if (node.failedAt) return [`They agree: node ${node.n} has failed.`, node.refuses ? 'The other primaries keep serving their keys.' : 'Until another node takes over, all requests are refused.'];
+  if (count === 1) return [`Node ${by} suspects that node ${node.n} has failed.`, `${suspicionReason(state, node)} One report is not enough.`];
+  return [`Node ${by} suspects it, too.`, `${formatPrimaryCount(count)} suspect node ${node.n}; ${node.needed} must agree.`];
 }
 
 // Describe any problems that clients have even though all keys are available, or return null.
-function complaint(s, tale) {
-  const last = s.load.at(-1);
-  const second = s.load.filter(load => load.t > last.t - 1000);
-  const sum = name => second.reduce((total, load) => total + load[name], 0);
-  const failed = Math.round((100 * sum('refused')) / Math.max(1, sum('ok') + sum('refused')));
-  if (tale?.successor && tale.over && !tale.well && s.t - tale.over < 400) {
-    return { text: `Node ${tale.successor} takes over from node ${tale.lost}.`, advice: 'Same slots, same keys, new primary. A MOVED redirect sends clients to it.' };
+function describeClientProblem(state, incident) {
+  const last = state.loadSamples.at(-1);
+  const lastSecond = state.loadSamples.filter(sample => sample.t > last.t - 1000);
+  const sum = name => lastSecond.reduce((total, sample) => total + sample[name], 0);
+  const failedPercent = Math.round((100 * sum('refused')) / Math.max(1, sum('ok') + sum('refused')));
+  if (incident?.successor && incident.availableAt && !incident.recoveredAt && state.t - incident.availableAt < 400) {
+    return { text: `Node ${incident.successor} takes over from node ${incident.oldPrimary}.`, advice: 'Same slots, same keys, new primary. A MOVED redirect sends clients to it.' };
   }
-  if (sum('refused') < UNWELL_MIN || failed < 5) return null;
-  const text = tale?.over && !tale.well ? 'The keys are back, but' : 'All keys are available, but';
-  if (last.hear === 'no reply') return { text: `${text} replies are slow.`, advice: `${failed}% of the test requests got no reply within half a second. This machine is overloaded.` };
-  return { text: `${text} some requests fail.`, advice: `${failed}% of the test requests failed. ${HEARD[last.hear] ?? `Clients get ${escape(last.hear)}.`}` };
+  if (sum('refused') < FAILED_REQUESTS_MIN || failedPercent < 5) return null;
+  const text = incident?.availableAt && !incident.recoveredAt ? 'The keys are back, but' : 'All keys are available, but';
+  if (last.hear === 'no reply') return { text: `${text} replies are slow.`, advice: `${failedPercent}% of the test requests got no reply within half a second. This machine is overloaded.` };
+  return { text: `${text} some requests fail.`, advice: `${failedPercent}% of the test requests failed. ${REPLY_EXPLANATIONS[last.hear] ?? `Clients get ${escapeHtml(last.hear)}.`}` };
 }
 
-export function headline(s, problem) {
-  const all = [...s.all.values()];
-  const gone = unserved(s);
-  const down = all.filter(isSilent);
-  const broken = down.find(x => FAULTS[x.fault]?.undo);
-  const tale = s.tales.at(-1);
-  const candidate = all.find(x => x.asks);
-  const bare = sorted([...new Set(s.map.map(range => range.n))].filter(n => !isSilent(s.all.get(n)) && !copiesOf(s, n).length));
-  if (!all.length) return { text: problem || 'Waiting for the cluster.', advice: '' };
-  const lost = down.find(x => slotsOf(s, x.n));
-  const unavailable = `${first(ofKeys(gone))} are unavailable`;
-  if (lost?.fault === 'wipe' && (lost.stuck || !copiesOf(s, lost.n).length)) {
-    return { text: `Node ${lost.n} has lost its disk. ${unavailable}.`, advice: isPending(s) ? planOf(s.plan) : '', heal: broken };
+export function headlineFor(state, problem) {
+  const nodes = [...state.nodes.values()];
+  const unservedCount = unservedSlotCount(state);
+  const down = nodes.filter(isDown);
+  const repairable = down.find(node => FAULT_LABELS[node.fault]?.repair);
+  const incident = state.incidents.at(-1);
+  const candidate = nodes.find(node => node.candidateFor);
+  const unreplicated = sortNumbers([...new Set(state.slotMap.map(range => range.n))].filter(n => !isDown(state.nodes.get(n)) && !inSyncReplicasOf(state, n).length));
+  if (!nodes.length) return { text: problem || 'Waiting for the cluster.', advice: '' };
+  const failedPrimary = down.find(node => slotCountOf(state, node.n));
+  const unavailable = `${capitalize(formatShareOfKeys(unservedCount))} are unavailable`;
+  if (failedPrimary?.fault === 'wipe' && (failedPrimary.isFailoverBlocked || !inSyncReplicasOf(state, failedPrimary.n).length)) {
+    return { text: `Node ${failedPrimary.n} has lost its disk. ${unavailable}.`, advice: isPlanPending(state) ? describePlan(state.plan) : '', nodeToRepair: repairable };
   }
-  if (gone && down.some(x => x.stuck)) {
-    return { text: 'No majority is left, so no node can take over.', advice: 'All requests are refused. Bring a node back:', heal: broken };
+  if (unservedCount && down.some(node => node.isFailoverBlocked)) {
+    return { text: 'No majority is left, so no node can take over.', advice: 'All requests are refused. Bring a node back:', nodeToRepair: repairable };
   }
-  if (lost?.failed && !copiesOf(s, lost.n).length) {
-    return { text: `${unavailable}, and there is no replica.`, advice: 'They will be available again when their node returns:', heal: lost.fault && lost };
+  if (failedPrimary?.failedAt && !inSyncReplicasOf(state, failedPrimary.n).length) {
+    return { text: `${unavailable}, and there is no replica.`, advice: 'They will be available again when their node returns:', nodeToRepair: failedPrimary.fault && failedPrimary };
   }
-  if (candidate || lost?.doubts.length) {
-    const [text, advice] = decision(s, lost, candidate);
+  if (candidate || failedPrimary?.failureReports.length) {
+    const [text, advice] = describeDecision(state, failedPrimary, candidate);
     return { text, advice };
   }
-  if (lost) {
-    const state = lost.fault === 'kill' ? 'dead' : lost.fault ? FAULTS[lost.fault].state : 'silent';
-    return { text: `Node ${lost.n} ${lost.fault === 'wipe' ? 'has lost its disk' : `is ${state}`}.${gone ? ` ${unavailable}.` : ''}`, advice: 'The other nodes have not noticed yet.' };
+  if (failedPrimary) {
+    const state = failedPrimary.fault === 'kill' ? 'dead' : failedPrimary.fault ? FAULT_LABELS[failedPrimary.fault].state : 'silent';
+    return { text: `Node ${failedPrimary.n} ${failedPrimary.fault === 'wipe' ? 'has lost its disk' : `is ${state}`}.${unservedCount ? ` ${unavailable}.` : ''}`, advice: 'The other nodes have not noticed yet.' };
   }
-  if (gone) {
-    const x = all.find(y => !serves(y) && slotsOf(s, y.n));
-    return { text: `Node ${x.n} is starting. ${unavailable}.`, advice: 'It will serve them again in a moment.' };
+  if (unservedCount) {
+    const node = nodes.find(other => !isServing(other) && slotCountOf(state, other.n));
+    return { text: `Node ${node.n} is starting. ${unavailable}.`, advice: 'It will serve them again in a moment.' };
   }
-  const unwell = s.load.length && complaint(s, tale);
-  if (unwell) return { ...unwell, heal: broken };
-  return calm(s, { all, down, broken, bare, tale });
+  const clientProblem = state.loadSamples.length && describeClientProblem(state, incident);
+  if (clientProblem) return { ...clientProblem, nodeToRepair: repairable };
+  return stableHeadline(state, { nodes, down, repairable, unreplicated, incident });
 }
 
 // Return the headline for when nothing is urgent.
-function calm(s, { all, down, broken, bare, tale }) {
-  const slow = all.find(x => x.fault === 'slow');
+function stableHeadline(state, { nodes, down, repairable, unreplicated, incident }) {
+  const slow = nodes.find(node => node.fault === 'slow');
   if (down.length) {
-    const safe = bare.length ? `${first(nodes(bare))} now ha${bare.length > 1 ? 've' : 's'} no replica. To restore redundancy:` : 'Every key still has a replica.';
-    const took = tale?.took ? `Node ${tale.successor} took over from node ${tale.lost} after ${sec(tale.took)}. ` : '';
-    return { text: took ? 'All requests are answered again.' : 'All keys are available.', advice: took + safe, heal: broken };
+    const redundancy = unreplicated.length ? `${capitalize(formatNodeList(unreplicated))} now ha${unreplicated.length > 1 ? 've' : 's'} no replica. To restore redundancy:` : 'Every key still has a replica.';
+    const failoverSummary = incident?.failoverMs ? `Node ${incident.successor} took over from node ${incident.oldPrimary} after ${formatSeconds(incident.failoverMs)}. ` : '';
+    return { text: failoverSummary ? 'All requests are answered again.' : 'All keys are available.', advice: failoverSummary + redundancy, nodeToRepair: repairable };
   }
-  if (slow) return { text: `Node ${slow.n} is slow but still alive.`, advice: 'The cluster does not replace slow nodes. To fix it:', heal: slow };
-  const copying = all.find(x => x.copying);
-  if (copying) return { text: 'All keys are available.', advice: `Node ${copying.n} is syncing its data.` };
-  if (isPending(s)) return { text: 'All keys are available.', advice: planOf(s.plan) };
-  if (tale?.gaveUp) return { text: 'The cluster is healthy again, but keys were lost.', advice: 'All nodes of a shard lost their data, so the shard is now empty.' };
-  if (s.plan?.state === 'done' && !bare.length) {
-    if (tale?.whole) return { text: 'The cluster is healthy.', advice: 'Every key has a replica. The cluster repaired itself.' };
-    if (!tale) return { text: 'All keys are available.', advice: 'This cluster manages itself. The letters show the zones. Wipe a node and watch it recover.' };
+  if (slow) return { text: `Node ${slow.n} is slow but still alive.`, advice: 'The cluster does not replace slow nodes. To fix it:', nodeToRepair: slow };
+  const syncing = nodes.find(node => node.isSyncing);
+  if (syncing) return { text: 'All keys are available.', advice: `Node ${syncing.n} is syncing its data.` };
+  if (isPlanPending(state)) return { text: 'All keys are available.', advice: describePlan(state.plan) };
+  if (incident?.hasLostShard) return { text: 'The cluster is healthy again, but keys were lost.', advice: 'All nodes of a shard lost their data, so the shard is now empty.' };
+  if (state.plan?.state === 'done' && !unreplicated.length) {
+    if (incident?.healthyAt) return { text: 'The cluster is healthy.', advice: 'Every key has a replica. The cluster repaired itself.' };
+    if (!incident) return { text: 'All keys are available.', advice: 'This cluster manages itself. The letters show the zones. Wipe a node and watch it recover.' };
   }
-  const advice = bare.length ? `${first(nodes(bare))} ha${bare.length > 1 ? 've' : 's'} no replica.` : tale ? 'Every key has a replica.' : s.durable.length ? 'Each write reaches a replica before it is acknowledged. Kill a node to see a failover.' : 'Primaries are outside the ring of slots, and replicas are inside. Kill a node to see a failover.';
+  const advice = unreplicated.length ? `${capitalize(formatNodeList(unreplicated))} ha${unreplicated.length > 1 ? 've' : 's'} no replica.` : incident ? 'Every key has a replica.' : state.durablePrimaries.length ? 'Each write reaches a replica before it is acknowledged. Kill a node to see a failover.' : 'Primaries are outside the ring of slots, and replicas are inside. Kill a node to see a failover.';
   return { text: 'All keys are available.', advice };
 }

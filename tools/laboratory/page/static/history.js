@@ -1,56 +1,56 @@
 // Computes the state at any point in time by folding the events, with snapshots for rewinding.
 
-import { fold, start } from './fold.js';
+import { applyEvent, initialState } from './state.js';
 
-const COPY_EVERY = 3000;
-const EVENTS_KEPT = 60000;
+const EVENTS_PER_SNAPSHOT = 3000;
+const EVENTS_MAX = 60000;
 
-export class History {
+export class StateHistory {
   constructor() {
-    this.begin();
+    this.reset();
   }
 
-  begin() {
-    this.state = start();
-    this.seen = 0;
-    this.copies = [];
+  reset() {
+    this.state = initialState();
+    this.appliedCount = 0;
+    this.snapshots = [];
     // The earliest moment that can still be shown.
-    this.from = 0;
+    this.earliestTime = 0;
   }
 
   // Seek to time `t`, and return whether any events other than load samples were applied.
-  show(log, t) {
+  seek(log, t) {
     if (t < this.state.t) this.rewind(t);
-    let hasNews = false;
-    while (this.seen < log.length && log[this.seen].t <= t) {
-      const event = log[this.seen++];
-      fold(this.state, event);
-      hasNews ||= event.what !== 'load';
-      if (this.seen % COPY_EVERY === 0) this.copies.push({ seen: this.seen, state: structuredClone(this.state) });
+    let hasChanged = false;
+    while (this.appliedCount < log.length && log[this.appliedCount].t <= t) {
+      const event = log[this.appliedCount++];
+      applyEvent(this.state, event);
+      hasChanged ||= event.what !== 'load';
+      if (this.appliedCount % EVENTS_PER_SNAPSHOT === 0) this.snapshots.push({ appliedCount: this.appliedCount, state: structuredClone(this.state) });
     }
-    this.forget(log);
-    return hasNews;
+    this.trimLog(log);
+    return hasChanged;
   }
 
   rewind(t) {
-    this.change(t);
-    const copy = this.copies.at(-1);
-    this.state = copy ? structuredClone(copy.state) : start();
-    this.seen = copy?.seen ?? 0;
+    this.discardSnapshotsAfter(t);
+    const snapshot = this.snapshots.at(-1);
+    this.state = snapshot ? structuredClone(snapshot.state) : initialState();
+    this.appliedCount = snapshot?.appliedCount ?? 0;
   }
 
   // Discard the snapshots taken after time `t`.
-  change(t) {
-    while (this.copies.length && this.copies.at(-1).state.t > t) this.copies.pop();
+  discardSnapshotsAfter(t) {
+    while (this.snapshots.length && this.snapshots.at(-1).state.t > t) this.snapshots.pop();
   }
 
   // Drop old events to limit the memory usage of a page that stays open for a long time.
-  forget(log) {
-    if (log.length < EVENTS_KEPT || this.copies.length < 3) return;
-    const gone = this.copies[1].seen;
-    log.splice(0, gone);
-    this.seen -= gone;
-    this.copies = this.copies.slice(1).map(copy => ({ ...copy, seen: copy.seen - gone }));
-    this.from = this.copies[0].state.t;
+  trimLog(log) {
+    if (log.length < EVENTS_MAX || this.snapshots.length < 3) return;
+    const droppedCount = this.snapshots[1].appliedCount;
+    log.splice(0, droppedCount);
+    this.appliedCount -= droppedCount;
+    this.snapshots = this.snapshots.slice(1).map(snapshot => ({ ...snapshot, appliedCount: snapshot.appliedCount - droppedCount }));
+    this.earliestTime = this.snapshots[0].state.t;
   }
 }

@@ -1,217 +1,217 @@
 // The page's entry point: view state, playback and input handling.
 
-import { $, calm, set, setText, sizeOf } from './dom.js';
-import { Film } from './film.js';
-import { History } from './history.js';
-import { slotsOf } from './nodes.js';
-import { paintHeadline, paintList, paintPlan, paintStory, paintTools } from './panels.js';
-import { focusNode, nodesAround, paintMoving, paintRing } from './ring.js';
+import { $, reducedMotion, setHtml, setText, sizeOf } from './dom.js';
+import { StateHistory } from './history.js';
+import { formatClock } from './messages.js';
+import { slotCountOf } from './nodes.js';
+import { paintHeadline, paintIncidentLog, paintNodeList, paintPlan, paintToolbar } from './panels.js';
+import { focusNode, nodesInRingOrder, paintAnimations, paintRing } from './ring.js';
 import { Source } from './source.js';
-import { frameOf, paintNumbers, paintTime } from './timeline.js';
-import { clock } from './words.js';
+import { TimeScale } from './time-scale.js';
+import { paintStats, paintTimeline, visibleRange } from './timeline.js';
 
-const CATCH_UP = 4;
+const CATCH_UP_SPEED = 4;
 // How long a single step is played.
 const STEP_MS = 1700;
 // The repaint interval for text while there are no new events.
-const CALM_MS = 100;
-const KEYS = { k: 'kill', p: 'pause', c: 'cut', s: 'slow', t: 'failover', m: 'move', r: 'heal', a: 'add', w: 'wipe', escape: 'cancel' };
+const IDLE_REPAINT_MS = 100;
+const SHORTCUTS = { k: 'kill', p: 'pause', c: 'cut', s: 'slow', t: 'failover', m: 'move', r: 'heal', a: 'add', w: 'wipe', escape: 'cancel' };
 
 // The event source's current error or status message, if any.
-let problem = '';
+let sourceStatus = '';
 const source = new Source(text => {
-  problem = text;
+  sourceStatus = text;
   requestAnimationFrame(paint);
 });
-const run = new History();
-const film = new Film();
-const view = { t: 0, from: 0, head: 0, playing: true, until: Infinity, speed: 'auto', pick: 1, aim: null, key: '', keys: true, follows: true, isLive: source.isLive };
+const stateHistory = new StateHistory();
+const timeScale = new TimeScale();
+const view = { t: 0, earliestTime: 0, latestTime: 0, isPlaying: true, pauseAt: Infinity, speed: 'auto', selectedNode: 1, moveSource: null, searchedKey: '', hasShortcuts: true, followsLive: true, isLive: source.isLive };
 // Return the screen time since `t`. With reduced motion, animations finish immediately.
-view.since = t => (calm.matches ? Infinity : film.at(view.t) - film.at(t));
+view.elapsedSince = t => (reducedMotion.matches ? Infinity : timeScale.toScreenTime(view.t) - timeScale.toScreenTime(t));
 
 // --- playback, which slows down automatically while the nodes reach a decision -------------------
 
-function show(t) {
-  film.follow(source.log);
+function seek(t) {
+  timeScale.update(source.log);
   view.t = t;
-  view.head = Math.max(view.head, t);
-  const hasNews = run.show(source.log, t);
-  view.from = run.from;
-  view.tale = run.state.tales.at(-1);
-  return hasNews;
+  view.latestTime = Math.max(view.latestTime, t);
+  const hasChanged = stateHistory.seek(source.log, t);
+  view.earliestTime = stateHistory.earliestTime;
+  view.incident = stateHistory.state.incidents.at(-1);
+  return hasChanged;
 }
 
-// Return the cluster time to display after `passed` milliseconds of screen time.
-function after(passed) {
-  film.follow(source.log);
-  if (view.speed !== 'auto') return view.t + passed * view.speed;
-  const isBehind = source.isLive && view.follows && present() - view.t > 100 && film.slowness(view.t) === 1;
-  return film.timeAt(film.at(view.t) + passed * (isBehind ? CATCH_UP : 1));
+// Return the cluster time to display after `elapsed` milliseconds of screen time.
+function nextClusterTime(elapsed) {
+  timeScale.update(source.log);
+  if (view.speed !== 'auto') return view.t + elapsed * view.speed;
+  const isBehind = source.isLive && view.followsLive && presentTime() - view.t > 100 && timeScale.slowdownAt(view.t) === 1;
+  return timeScale.toClusterTime(timeScale.toScreenTime(view.t) + elapsed * (isBehind ? CATCH_UP_SPEED : 1));
 }
 
-const present = () => source.now() - source.delay;
+const presentTime = () => source.now() - source.delay;
 
 // ---- painting -----------------------------------------------------------------------------------------
 
 function paint() {
-  const s = run.state;
-  if (!s.all.has(view.pick) && s.all.size) view.pick = s.all.keys().next().value;
+  const state = stateHistory.state;
+  if (!state.nodes.has(view.selectedNode) && state.nodes.size) view.selectedNode = state.nodes.keys().next().value;
   // If there is no cluster yet, the headline shows the message instead.
-  $('offline').hidden = !problem || !s.all.size;
-  setText($('offline'), problem);
-  paintTools(s, view);
-  paintPlan(s);
-  paintRing(s, view);
-  paintWords(s);
+  $('offline').hidden = !sourceStatus || !state.nodes.size;
+  setText($('offline'), sourceStatus);
+  paintToolbar(state, view);
+  paintPlan(state);
+  paintRing(state, view);
+  paintText(state);
   // During playback, the animation loop paints the moving parts.
-  if (!view.playing) paintMoving(s, view);
-  setText($('go'), view.playing ? '❚❚' : '▶');
-  $('go').setAttribute('aria-label', view.playing ? 'Pause' : 'Play');
-  const port = +[...s.all.values()][0]?.addr.split(':').at(-1);
+  if (!view.isPlaying) paintAnimations(state, view);
+  setText($('go'), view.isPlaying ? '❚❚' : '▶');
+  $('go').setAttribute('aria-label', view.isPlaying ? 'Pause' : 'Play');
+  const port = +[...state.nodes.values()][0]?.addr.split(':').at(-1);
   if (port && source.isLive) {
-    set($('connect'), `RedisCluster("127.0.0.1", ${port})<br>redis-cli -c -p ${port}`);
+    setHtml($('connect'), `RedisCluster("127.0.0.1", ${port})<br>redis-cli -c -p ${port}`);
     setText($('source'), `Live on this machine, port ${port}`);
   }
 }
 
-function paintWords(s) {
-  paintHeadline(s, problem);
-  paintStory(s, view);
-  paintList(s, view);
-  paintNumbers(s);
-  paintTime(source.log, view, film);
+function paintText(state) {
+  paintHeadline(state, sourceStatus);
+  paintIncidentLog(state, view);
+  paintNodeList(state, view);
+  paintStats(state);
+  paintTimeline(source.log, view, timeScale);
 }
 
-function say(text) {
+function showToast(text) {
   $('toast').hidden = !text;
   setText($('toast'), text ?? '');
-  clearTimeout(say.timer);
-  if (text) say.timer = setTimeout(() => say(), 6000);
+  clearTimeout(showToast.timer);
+  if (text) showToast.timer = setTimeout(() => showToast(), 6000);
 }
 
 // --- mouse, touch and keyboard input -------------------------------------------------------------
 
-async function act(verb, n, more = {}) {
+async function sendAction(verb, n, params = {}) {
   if (source.isLive) goToPresent();
   else {
     // An action in the past changes the run from there on.
-    view.playing = true;
-    view.until = Infinity;
-    view.waits = true;
-    view.head = view.t;
-    run.change(view.t);
+    view.isPlaying = true;
+    view.pauseAt = Infinity;
+    view.isActionPending = true;
+    view.latestTime = view.t;
+    stateHistory.discardSnapshotsAfter(view.t);
   }
-  say(await source.act(verb, n, more, view.t));
-  view.waits = false;
+  showToast(await source.act(verb, n, params, view.t));
+  view.isActionPending = false;
 }
 
 function goToPresent() {
-  view.playing = true;
-  view.until = Infinity;
-  view.follows = true;
-  if (source.now() - view.t > 2000) show(present());
+  view.isPlaying = true;
+  view.pauseAt = Infinity;
+  view.followsLive = true;
+  if (source.now() - view.t > 2000) seek(presentTime());
 }
 
-function pick(n) {
-  const s = run.state;
-  if (view.aim && n !== view.aim && !s.all.get(n)?.of) {
-    const count = Math.min(1000, Math.ceil(slotsOf(s, view.aim) / 2));
-    const from = view.aim;
-    view.aim = null;
-    act('move', from, { from, to: n, count });
+function selectNode(n) {
+  const state = stateHistory.state;
+  if (view.moveSource && n !== view.moveSource && !state.nodes.get(n)?.primary) {
+    const count = Math.min(1000, Math.ceil(slotCountOf(state, view.moveSource) / 2));
+    const from = view.moveSource;
+    view.moveSource = null;
+    sendAction('move', from, { from, to: n, count });
   } else {
-    view.aim = null;
-    view.pick = n;
+    view.moveSource = null;
+    view.selectedNode = n;
   }
   paint();
 }
 
-function command(verb, n = view.pick) {
-  const s = run.state;
-  const x = s.all.get(n);
-  if (!x) return;
-  view.pick = n;
-  if (verb === 'cancel') view.aim = null;
-  else if (verb === 'move') view.aim = slotsOf(s, n) ? n : null;
-  else if (verb === 'add') view.isLive && act('add', n, {});
-  else if (verb === 'wipe') s.plan && act(verb, n);
-  else if ((verb === 'heal') === Boolean(x.fault)) act(verb, n);
+function runCommand(verb, n = view.selectedNode) {
+  const state = stateHistory.state;
+  const node = state.nodes.get(n);
+  if (!node) return;
+  view.selectedNode = n;
+  if (verb === 'cancel') view.moveSource = null;
+  else if (verb === 'move') view.moveSource = slotCountOf(state, n) ? n : null;
+  else if (verb === 'add') view.isLive && sendAction('add', n, {});
+  else if (verb === 'wipe') state.plan && sendAction(verb, n);
+  else if ((verb === 'heal') === Boolean(node.fault)) sendAction(verb, n);
   paint();
 }
 
-function reshape(name, by) {
+function resizeCluster(name, delta) {
   // Use the latest plan, because the displayed state may be in the past.
-  const { shards, replicas } = source.log.findLast(event => event.what === 'plan') ?? run.state.plan;
+  const { shards, replicas } = source.log.findLast(event => event.what === 'plan') ?? stateHistory.state.plan;
   const shape = { shards, replicas };
-  act('shape', null, { ...shape, [name]: shape[name] + by });
+  sendAction('shape', null, { ...shape, [name]: shape[name] + delta });
 }
 
-function toggle() {
-  view.playing = !view.playing;
-  view.until = Infinity;
-  if (!view.playing) view.follows = false;
+function togglePlayback() {
+  view.isPlaying = !view.isPlaying;
+  view.pauseAt = Infinity;
+  if (!view.isPlaying) view.followsLive = false;
   paint();
 }
 
 // Play the next or previous event, then pause.
-function step(direction) {
+function stepToEvent(direction) {
   const isEvent = event => event.what !== 'load';
-  const seen = source.log.slice(0, run.seen).filter(isEvent);
-  const event = direction > 0 ? source.log.slice(run.seen).find(isEvent) : seen.findLast(other => other.t < seen.at(-1).t);
+  const pastEvents = source.log.slice(0, stateHistory.appliedCount).filter(isEvent);
+  const event = direction > 0 ? source.log.slice(stateHistory.appliedCount).find(isEvent) : pastEvents.findLast(other => other.t < pastEvents.at(-1).t);
   if (!event) return;
   const next = source.log.find(other => isEvent(other) && other.t > event.t);
-  show(event.t);
-  view.follows = false;
-  view.playing = !calm.matches;
-  const end = film.timeAt(film.at(event.t) + STEP_MS);
+  seek(event.t);
+  view.followsLive = false;
+  view.isPlaying = !reducedMotion.matches;
+  const end = timeScale.toClusterTime(timeScale.toScreenTime(event.t) + STEP_MS);
   // Stop just short of the following event.
-  view.until = next ? Math.min(end, event.t + 0.999 * (next.t - event.t)) : end;
+  view.pauseAt = next ? Math.min(end, event.t + 0.999 * (next.t - event.t)) : end;
   paint();
 }
 
-function again(t) {
+function replayFrom(t) {
   view.speed = $('speed').value = 'auto';
-  view.follows = view.playing = true;
-  view.until = Infinity;
-  show(Math.max(view.from, t - 400));
+  view.followsLive = view.isPlaying = true;
+  view.pauseAt = Infinity;
+  seek(Math.max(view.earliestTime, t - 400));
   paint();
 }
 
-function changeTheme() {
+function toggleTheme() {
   const root = document.documentElement;
   const dark = matchMedia('(prefers-color-scheme: dark)').matches;
   root.dataset.theme = (root.dataset.theme ?? (dark ? 'dark' : 'light')) === 'dark' ? 'light' : 'dark';
 }
 
 async function copyLink() {
-  const link = source.link();
+  const link = source.shareUrl();
   history.replaceState(null, '', link);
   try {
     await navigator.clipboard.writeText(link);
-    say('Link copied. Anyone who opens it will see exactly this run.');
+    showToast('Link copied. Anyone who opens it will see exactly this run.');
   } catch {
-    say('The link is now in the address bar. Anyone who opens it will see exactly this run.');
+    showToast('The link is now in the address bar. Anyone who opens it will see exactly this run.');
   }
 }
 
 // Start a new cluster and reset playback.
-async function restart(wanted) {
-  if (!(await source.begin(wanted))) return;
-  run.begin();
-  Object.assign(view, { t: 0, from: 0, head: 0, playing: true, until: Infinity, pick: 1, aim: null });
+async function restart(options) {
+  if (!(await source.startCluster(options))) return;
+  stateHistory.reset();
+  Object.assign(view, { t: 0, earliestTime: 0, latestTime: 0, isPlaying: true, pauseAt: Infinity, selectedNode: 1, moveSource: null });
 }
 
-const BUTTONS = {
-  go: toggle,
-  next: () => step(1),
-  back: () => step(-1),
+const BUTTON_HANDLERS = {
+  go: togglePlayback,
+  next: () => stepToEvent(1),
+  back: () => stepToEvent(-1),
   now: () => {
     goToPresent();
-    show(present());
+    seek(presentTime());
     paint();
   },
-  send: () => act('requests', null, { on: !run.state.sending }),
-  theme: changeTheme,
+  send: () => sendAction('requests', null, { on: !stateHistory.state.isSendingRequests }),
+  theme: toggleTheme,
   share: copyLink,
   fresh: () => $('setup').showModal(),
   help: () => $('keys').showModal(),
@@ -220,25 +220,25 @@ const BUTTONS = {
 document.addEventListener('click', event => {
   const element = event.target.closest('button, .node');
   if (!element) return;
-  const { act: verb, n, pick: picked, do: doing, t, find, shape, by } = element.dataset;
+  const { act: verb, n, pick: picked, do: action, t, find, shape, by } = element.dataset;
   if (find !== undefined) {
-    $('find').value = view.key = find;
+    $('find').value = view.searchedKey = find;
     paint();
-  } else if (shape) reshape(shape, +by);
-  else if (verb) command(verb, n ? +n : undefined);
-  else if (n || picked) pick(+(n ?? picked));
-  else if (doing === 'again') again(+t);
-  else BUTTONS[element.id]?.();
+  } else if (shape) resizeCluster(shape, +by);
+  else if (verb) runCommand(verb, n ? +n : undefined);
+  else if (n || picked) selectNode(+(n ?? picked));
+  else if (action === 'again') replayFrom(+t);
+  else BUTTON_HANDLERS[element.id]?.();
 });
 document.addEventListener('dblclick', event => {
   const n = +event.target.closest('.node')?.dataset.n;
-  if (n) command(run.state.all.get(n).fault ? 'heal' : 'kill', n);
+  if (n) runCommand(stateHistory.state.nodes.get(n).fault ? 'heal' : 'kill', n);
 });
 
 function moveFocus(element, step) {
-  const order = nodesAround();
+  const order = nodesInRingOrder();
   const to = order.at((order.indexOf(+element.dataset.n) + step) % order.length);
-  if (!view.aim) pick(to);
+  if (!view.moveSource) selectNode(to);
   focusNode(to);
 }
 
@@ -247,36 +247,36 @@ document.addEventListener('keydown', event => {
   if (event.ctrlKey || event.metaKey || event.altKey || document.querySelector('dialog[open]') || element.matches('#find, select')) return;
   const key = event.key.toLowerCase();
   const isNode = element.matches('.node');
-  if (isNode && (key === 'enter' || key === ' ')) pick(+element.dataset.n);
+  if (isNode && (key === 'enter' || key === ' ')) selectNode(+element.dataset.n);
   else if (isNode && key.startsWith('arrow')) moveFocus(element, ['arrowright', 'arrowdown'].includes(key) ? 1 : -1);
-  else if (!view.keys && key !== 'escape') return;
-  else if (KEYS[key]) command(KEYS[key]);
-  else if (key === ' ' && !element.matches('button, summary, input')) toggle();
-  else if (key === '.' || key === ',') step(key === '.' ? 1 : -1);
+  else if (!view.hasShortcuts && key !== 'escape') return;
+  else if (SHORTCUTS[key]) runCommand(SHORTCUTS[key]);
+  else if (key === ' ' && !element.matches('button, summary, input')) togglePlayback();
+  else if (key === '.' || key === ',') stepToEvent(key === '.' ? 1 : -1);
   else if (key === '?') $('keys').showModal();
   else if (key === '/') $('find').focus();
   else return;
   event.preventDefault();
 });
 $('find').addEventListener('input', event => {
-  view.key = event.target.value;
+  view.searchedKey = event.target.value;
   paint();
 });
 $('find').addEventListener('keydown', event => event.key === 'Escape' && event.target.blur());
 $('seek').addEventListener('input', event => {
-  const { begin } = frameOf(view, film, sizeOf($('chart')).w);
-  view.playing = view.follows = false;
-  show(Math.max(view.from, Math.min(film.timeAt(Math.max(begin, +event.target.value)), view.head)));
+  const { begin } = visibleRange(view, timeScale, sizeOf($('chart')).w);
+  view.isPlaying = view.followsLive = false;
+  seek(Math.max(view.earliestTime, Math.min(timeScale.toClusterTime(Math.max(begin, +event.target.value)), view.latestTime)));
   paint();
 });
 $('speed').addEventListener('change', event => {
   view.speed = event.target.value;
 });
 $('single').addEventListener('change', event => {
-  view.keys = event.target.checked;
+  view.hasShortcuts = event.target.checked;
 });
 if (!source.isLive) {
-  source.addTo(restart);
+  source.setUpPage(restart);
   for (const element of document.querySelectorAll('.simulated')) element.hidden = false;
   for (const element of document.querySelectorAll('.live')) element.hidden = true;
   const form = $('setup').querySelector('form').elements;
@@ -296,36 +296,36 @@ new ResizeObserver(() => {
 
 // --- the animation loop --------------------------------------------------------------------------
 
-let last = performance.now();
-let painted = 0;
-function tick(now) {
-  const passed = Math.max(0, Math.min(100, now - last));
-  last = now;
-  if (!run.state.all.size && source.log.length) {
-    show(source.isLive ? Math.max(0, present()) : 0);
+let lastFrameAt = performance.now();
+let lastPaintAt = 0;
+function onAnimationFrame(now) {
+  const elapsed = Math.max(0, Math.min(100, now - lastFrameAt));
+  lastFrameAt = now;
+  if (!stateHistory.state.nodes.size && source.log.length) {
+    seek(source.isLive ? Math.max(0, presentTime()) : 0);
     paint();
   }
-  const isGoing = view.playing && !view.waits && source.log.length;
-  if (isGoing) {
-    const hasNews = show(Math.min(Math.max(present(), view.t), after(passed), view.until));
-    if (view.t >= view.until) toggle();
-    if (hasNews) paint();
-    else if (now - painted > CALM_MS) paintWords(run.state);
-    if (hasNews || now - painted > CALM_MS) painted = now;
-    paintMoving(run.state, view);
+  const isAdvancing = view.isPlaying && !view.isActionPending && source.log.length;
+  if (isAdvancing) {
+    const hasChanged = seek(Math.min(Math.max(presentTime(), view.t), nextClusterTime(elapsed), view.pauseAt));
+    if (view.t >= view.pauseAt) togglePlayback();
+    if (hasChanged) paint();
+    else if (now - lastPaintAt > IDLE_REPAINT_MS) paintText(stateHistory.state);
+    if (hasChanged || now - lastPaintAt > IDLE_REPAINT_MS) lastPaintAt = now;
+    paintAnimations(stateHistory.state, view);
   }
-  source.show(view.t);
+  source.prefetch(view.t);
   paintClock();
-  requestAnimationFrame(tick);
+  requestAnimationFrame(onAnimationFrame);
 }
 
 function paintClock() {
-  const behind = source.isLive ? present() - view.t : 0;
-  const slowness = view.speed === 'auto' ? film.slowness(view.t) : 1 / view.speed;
-  $('now').hidden = behind < 1500;
-  setText($('clock'), clock(view.t));
-  setText($('behind'), behind > 1500 ? `${(behind / 1000).toFixed(0)} s ago` : '');
-  setText($('pace'), slowness > 1 ? `shown ${Number(slowness.toPrecision(1))} times slower` : '');
+  const lagMs = source.isLive ? presentTime() - view.t : 0;
+  const slowdown = view.speed === 'auto' ? timeScale.slowdownAt(view.t) : 1 / view.speed;
+  $('now').hidden = lagMs < 1500;
+  setText($('clock'), formatClock(view.t));
+  setText($('behind'), lagMs > 1500 ? `${(lagMs / 1000).toFixed(0)} s ago` : '');
+  setText($('pace'), slowdown > 1 ? `shown ${Number(slowdown.toPrecision(1))} times slower` : '');
 }
-requestAnimationFrame(tick);
+requestAnimationFrame(onAnimationFrame);
 paint();

@@ -1,11 +1,11 @@
 // Helpers that derive a node's status from the cluster state.
 
-import { count, rangesOf } from './slots.js';
+import { countSlots, rangesOf } from './slots.js';
 
-export const isSilent = x => x.failed || ['kill', 'pause', 'cut', 'wipe'].includes(x.fault);
+export const isDown = node => node.failedAt || ['kill', 'pause', 'cut', 'wipe'].includes(node.fault);
 // A partitioned node keeps serving clients until it detects the partition. A restarted node only
 // serves them once it is ready.
-export const serves = x => (x.fault === 'cut' ? !x.stepped : !isSilent(x) && !(x.copying && !x.of));
-export const slotsOf = (s, n) => count(rangesOf(s.map, n));
-export const unserved = s => count(s.map.filter(range => !serves(s.all.get(range.n))));
-export const copiesOf = (s, n) => [...s.all.values()].filter(x => x.of === n && !isSilent(x) && !x.copying);
+export const isServing = node => (node.fault === 'cut' ? !node.hasLostMajority : !isDown(node) && !(node.isSyncing && !node.primary));
+export const slotCountOf = (state, n) => countSlots(rangesOf(state.slotMap, n));
+export const unservedSlotCount = state => countSlots(state.slotMap.filter(range => !isServing(state.nodes.get(range.n))));
+export const inSyncReplicasOf = (state, n) => [...state.nodes.values()].filter(node => node.primary === n && !isDown(node) && !node.isSyncing);

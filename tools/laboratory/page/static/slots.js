@@ -1,37 +1,37 @@
 // The 16,384 hash slots: mapping keys to slots, and slot ranges to nodes.
 
-export const SLOTS = 16384;
+export const SLOT_COUNT = 16384;
 
-const LAST = SLOTS - 1;
+const LAST_SLOT = SLOT_COUNT - 1;
 
-export const count = ranges => ranges.reduce((sum, range) => sum + range.b - range.a + 1, 0);
+export const countSlots = ranges => ranges.reduce((sum, range) => sum + range.last - range.first + 1, 0);
 
-export const rangesOf = (map, n) => map.filter(range => range.n === n);
+export const rangesOf = (slotMap, n) => slotMap.filter(range => range.n === n);
 
-// Return a new map with `ranges` assigned to node `n`. `fresh` marks the change for animation.
-export function give(map, ranges, n, fresh) {
-  let given = map;
-  for (const [a, b] of ranges) {
-    given = given.flatMap(range =>
-      range.b < a || range.a > b
+// Return a new map with `ranges` assigned to node `n`. `electedAt` marks the change for animation.
+export function assignSlots(slotMap, ranges, n, electedAt) {
+  let assigned = slotMap;
+  for (const [first, last] of ranges) {
+    assigned = assigned.flatMap(range =>
+      range.last < first || range.first > last
         ? [range]
-        : [range.a < a && { ...range, b: a - 1 }, range.b > b && { ...range, a: b + 1 }].filter(Boolean),
+        : [range.first < first && { ...range, last: first - 1 }, range.last > last && { ...range, first: last + 1 }].filter(Boolean),
     );
-    given.push({ a, b, n, fresh });
+    assigned.push({ first, last, n, electedAt });
   }
-  given.sort((x, y) => x.a - y.a);
-  const joined = [];
-  for (const range of given) {
-    const last = joined.at(-1);
-    if (last && last.n === range.n && last.b + 1 === range.a && last.fresh === range.fresh) {
-      joined[joined.length - 1] = { ...last, b: range.b };
-    } else joined.push(range);
+  assigned.sort((x, y) => x.first - y.first);
+  const merged = [];
+  for (const range of assigned) {
+    const previous = merged.at(-1);
+    if (previous && previous.n === range.n && previous.last + 1 === range.first && previous.electedAt === range.electedAt) {
+      merged[merged.length - 1] = { ...previous, last: range.last };
+    } else merged.push(range);
   }
-  return joined;
+  return merged;
 }
 
 // Return a key's slot as Redis does: the CRC16 (XMODEM) of its hash tag, or else of the whole key.
-export function slotOf(key) {
+export function keySlot(key) {
   const open = key.indexOf('{');
   const close = open < 0 ? -1 : key.indexOf('}', open + 1);
   const bytes = new TextEncoder().encode(close > open + 1 ? key.slice(open + 1, close) : key);
@@ -40,7 +40,7 @@ export function slotOf(key) {
     crc ^= byte << 8;
     for (let bit = 0; bit < 8; bit++) crc = (crc & 0x8000 ? (crc << 1) ^ 0x1021 : crc << 1) & 0xffff;
   }
-  return crc & LAST;
+  return crc & LAST_SLOT;
 }
 
-export const ownerOf = (map, slot) => map.find(range => range.a <= slot && slot <= range.b)?.n;
+export const ownerOf = (slotMap, slot) => slotMap.find(range => range.first <= slot && slot <= range.last)?.n;

@@ -6,18 +6,18 @@ import { loadPyodide } from './pyodide/pyodide.mjs';
 let session = null;
 let Replay;
 let measure;
-let storyOf;
+let scenarioOf;
 
 // Wrap fetch() to report download progress.
 let loaded = 0;
-const get = self.fetch;
+const originalFetch = self.fetch;
 self.fetch = async (...request) => {
-  const response = await get(...request);
+  const response = await originalFetch(...request);
   const counter = new TransformStream({
-    transform(part, output) {
-      loaded += part.length;
+    transform(chunk, output) {
+      loaded += chunk.length;
       postMessage({ loaded });
-      output.enqueue(part);
+      output.enqueue(chunk);
     },
   });
   return new Response(response.body.pipeThrough(counter), response);
@@ -29,27 +29,27 @@ async function load() {
   python.unpackArchive(await archive.arrayBuffer(), 'zip', { extractDir: '/clustrio' });
   python.runPython('import sys; sys.path.insert(0, "/clustrio")');
   ({ Replay } = python.pyimport('clustrio.tools.dev.docs.simulator.session'));
-  ({ measure, story_of: storyOf } = python.pyimport('clustrio.tools.dev.docs.simulator.lessons'));
+  ({ measure, story_of: scenarioOf } = python.pyimport('clustrio.tools.dev.docs.simulator.lessons'));
 }
 
 const ready = load();
 
-const ORDERS = {
-  begin({ wanted, until }) {
+const METHODS = {
+  start({ options, until }) {
     session?.destroy();
-    session = Replay(JSON.stringify(wanted));
-    return { events: JSON.parse(session.run(until)), horizon: until, isNew: true };
+    session = Replay(JSON.stringify(options));
+    return { events: JSON.parse(session.run(until)), simulatedUntil: until, isNew: true };
   },
-  run: ({ until }) => ({ events: JSON.parse(session.run(until)), horizon: until }),
-  measure: ({ lesson, button }) => ({ number: measure(lesson, button), story: JSON.parse(storyOf(lesson, button)) }),
-  act: ({ t, verb, n, more }) => ({ ...JSON.parse(session.act(t, verb, n, JSON.stringify(more))), horizon: t }),
+  run: ({ until }) => ({ events: JSON.parse(session.run(until)), simulatedUntil: until }),
+  measure: ({ lesson, button }) => ({ number: measure(lesson, button), scenario: JSON.parse(scenarioOf(lesson, button)) }),
+  act: ({ t, verb, n, params }) => ({ ...JSON.parse(session.act(t, verb, n, JSON.stringify(params))), simulatedUntil: t }),
 };
 
 onmessage = async ({ data }) => {
   try {
     await ready;
-    postMessage({ id: data.id, ...ORDERS[data.order](data) });
-  } catch (failure) {
-    postMessage({ id: data.id, failure: String(failure) });
+    postMessage({ id: data.id, ...METHODS[data.method](data) });
+  } catch (error) {
+    postMessage({ id: data.id, error: String(error) });
   }
 };

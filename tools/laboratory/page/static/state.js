@@ -1,0 +1,176 @@
+// Reduces the event stream to the cluster's state at a point in time. The rest of the page relies
+// on this state.
+
+import { describeEvent } from './messages.js';
+import { slotCountOf, unservedSlotCount } from './nodes.js';
+import { assignSlots } from './slots.js';
+
+const LOAD_SAMPLES_MAX = 20;
+const INCIDENTS_MAX = 40;
+// Another fault within this time belongs to the same incident.
+const INCIDENT_WINDOW_MS = 15000;
+const INCIDENT_START_EVENTS = new Set(['fault', 'joined', 'moving', 'healed', 'ordered', 'scripted', 'suspected', 'trouble', 'shape']);
+
+export const initialState = () => ({
+  t: 0,
+  nodeTimeout: 1000,
+  slotMap: [],
+  nodes: new Map(),
+  loadSamples: [],
+  lagBytes: {},
+  durablePrimaries: [],
+  // Only set for a self-managing cluster.
+  plan: null,
+  incidents: [],
+  shownQuestions: new Map(),
+});
+
+const withNodeDefaults = node => ({ failureReports: [], votes: [], candidateFor: null, hasLostMajority: false, isFailoverBlocked: false, ...node });
+
+export function applyEvent(state, event) {
+  state.t = event.t;
+  if (event.what === 'hello') return applyHello(state, event);
+  if (event.what === 'load') return applyLoadSample(state, event);
+  const incident = findOrStartIncident(state, event);
+  if (incident) incident.lastSeq = event.seq;
+  EVENT_HANDLERS[event.what]?.(state, event, state.nodes.get(event.n), incident);
+  logEvent(state, event, incident);
+  closeIncidentIfAvailable(state, event, incident);
+}
+
+function applyHello(state, event) {
+  state.nodeTimeout = event.timeout;
+  state.isSendingRequests = event.sending;
+  state.plan = event.plan ?? null;
+  const previousNodes = state.nodes;
+  const nodes = event.nodes.map(({ of: primary, copying: isSyncing, ...rest }) => ({ ...rest, primary, isSyncing }));
+  state.nodes = new Map(nodes.map(node => [node.n, withNodeDefaults({ ...previousNodes.get(node.n), ...node })]));
+  state.slotMap = event.slots.map(([first, last, n]) => ({ first, last, n })).sort((a, b) => a.first - b.first);
+  for (const range of state.slotMap) state.nodes.get(range.n).shard ??= unusedShardIndex(state);
+  for (const node of state.nodes.values()) if (!node.primary) node.shard ??= unusedShardIndex(state);
+  for (const node of state.nodes.values()) node.shard ??= state.nodes.get(node.primary).shard;
+}
+
+// The nodes of a shard share a color, so the slots keep their color after a failover.
+function unusedShardIndex(state) {
+  const used = new Set([...state.nodes.values()].map(node => node.shard));
+  let shard = 0;
+  while (used.has(shard)) shard++;
+  return shard;
+}
+
+function applyLoadSample(state, event) {
+  state.lagBytes = event.behind ?? {};
+  state.durablePrimaries = event.durable ?? [];
+  state.loadSamples.push(event);
+  if (state.loadSamples.length > LOAD_SAMPLES_MAX) state.loadSamples.shift();
+  const incident = state.incidents.at(-1);
+  if (!incident || incident.recoveredAt) return;
+  incident.failedRequestCount += event.refused;
+  incident.requestCount += event.ok + event.refused;
+  // The incident only ends once requests succeed, even if the keys are available earlier.
+  if (!incident.availableAt || event.refused || !event.ok) return;
+  incident.recoveredAt = incident.lines.findLast(line => line.isSummary).t = event.t;
+  incident.lastSeq = event.seq;
+}
+
+function findOrStartIncident(state, event) {
+  const last = state.incidents.at(-1);
+  if (!INCIDENT_START_EVENTS.has(event.what)) return last;
+  // New nodes and suspected failures belong to the repair or scaling operation in progress.
+  if (state.plan && last && !last.healthyAt && (event.what === 'suspected' || (event.what === 'joined' && last.kind === 'shape'))) return last;
+  const isOld = !last || last.availableAt || event.t - last.t > INCIDENT_WINDOW_MS;
+  const isSameIncident =
+    event.what === 'healed' ? last && !last.availableAt : event.what === 'suspected' ? last && !isOld : last && !isOld && last.kind === 'fault' && event.what === 'fault';
+  if (isSameIncident) return last;
+  const kind = event.what === 'suspected' ? 'silence' : event.what;
+  state.incidents.push({ t: event.t, kind, n: event.n ?? event.from, faultyNodes: [], lines: [], failedRequestCount: 0, requestCount: 0 });
+  if (state.incidents.length > INCIDENTS_MAX) state.incidents.shift();
+  return state.incidents.at(-1);
+}
+
+const EVENT_HANDLERS = {
+  fault(state, event, node, incident) {
+    Object.assign(node, { fault: event.fault, ms: event.ms, silentSince: event.t, failureReports: [], votes: [], failedAt: false, hasLostMajority: false });
+    incident.faultyNodes.push(event.n);
+    if (event.fault === 'wipe') (incident.wipedNodes ??= new Set()).add(event.n);
+  },
+  healed(state, event, node) {
+    const isSyncing = event.fault !== 'slow';
+    Object.assign(node, { fault: null, failureReports: [], failedAt: false, hasLostMajority: false, isSyncing });
+    for (const other of state.nodes.values()) other.isFailoverBlocked = false;
+  },
+  suspected(state, event, node) {
+    node.refuses = Boolean(event.refuses);
+    node.silentSince ??= event.refuses ? event.t : event.t - state.nodeTimeout;
+    if (!node.failureReports.some(report => report.by === event.by)) node.failureReports.push({ by: event.by, t: event.t });
+    node.needed = event.needed;
+  },
+  cleared(state, event, node) {
+    node.failureReports = node.failureReports.filter(report => report.by !== event.by);
+    if (!event.left) node.failedAt = false;
+  },
+  stuck: (state, event, node) => (node.isFailoverBlocked = true),
+  failed: (state, event, node) => Object.assign(node, { failedAt: event.t, voters: event.voters }),
+  stepped: (state, event, node) => (node.hasLostMajority = true),
+  asks: (state, event, node) => Object.assign(node, { candidateFor: event.place, votesRequestedAt: event.t, votes: [], needed: event.needed }),
+  vote: (state, event) => state.nodes.get(event.to).votes.push({ by: event.by, t: event.t }),
+  elected(state, event, node, incident) {
+    Object.assign(node, { primary: null, candidateFor: null, votes: [], isSyncing: false });
+    Object.assign(state.nodes.get(event.place), { primary: event.n, failureReports: [] });
+    if (incident) Object.assign(incident, { failoverMs: event.after, successor: event.n, oldPrimary: event.place });
+  },
+  slots(state, event) {
+    state.slotMap = assignSlots(state.slotMap, event.ranges, event.to, event.why === 'elected' ? event.t : undefined);
+  },
+  joined(state, event) {
+    const migration = { targetSlotCount: event.total, movingSlotCount: event.total, isNew: true };
+    const shard = unusedShardIndex(state);
+    state.nodes.set(event.n, withNodeDefaults({ n: event.n, id: event.id, addr: event.addr, zone: event.zone, primary: null, shard, fault: null, isSyncing: false, ...migration }));
+  },
+  left(state, event) {
+    state.nodes.delete(event.n);
+    for (const node of state.nodes.values()) if (node.primary === event.n) node.primary = null;
+  },
+  role(state, event, node) {
+    const shard = event.of === null ? unusedShardIndex(state) : state.nodes.get(event.of).shard;
+    Object.assign(node, { primary: event.of, shard, isSyncing: event.of !== null });
+  },
+  // The number now refers to the empty replacement node, which keeps its color until it joins a
+  // shard.
+  renewed: (state, event, node) => state.nodes.set(event.n, withNodeDefaults({ n: event.n, id: event.id, addr: node.addr, zone: node.zone, shard: node.shard, primary: null, fault: null })),
+  step(state, event, node, incident) {
+    if (incident && event.verb === 'give-up') incident.hasLostShard = true;
+  },
+  plan(state, event, node, incident) {
+    state.plan = event;
+    if (incident && event.state === 'done' && event.was !== 'done') incident.healthyAt = event.t;
+  },
+  sending: (state, event) => (state.isSendingRequests = event.on),
+  ready: (state, event, node) => (node.isSyncing = false),
+  moving: (state, event) => Object.assign(state.nodes.get(event.to), { targetSlotCount: slotCountOf(state, event.to) + event.total, movingSlotCount: event.total, isNew: false }),
+};
+
+// Add the event to the incident's log. Lines with the same `mergeKey` are merged.
+function logEvent(state, event, incident) {
+  const line = incident && describeEvent(state, event);
+  if (!line) return;
+  const id = line.mergeKey ?? event.seq;
+  // Show each question only once. A refused connection and a timeout have different questions.
+  const topic = event.refuses ? 'refuses' : (event.verb ?? event.what);
+  if ((state.shownQuestions.get(topic) ?? id) !== id) delete line.question;
+  else if (line.question) state.shownQuestions.set(topic, id);
+  const existing = line.mergeKey && incident.lines.find(other => other.mergeKey === line.mergeKey);
+  // The cluster may briefly appear healthy between two steps.
+  if (existing && line.isLast) incident.lines.splice(incident.lines.indexOf(existing), 1);
+  if (existing && !line.isLast) Object.assign(existing, line);
+  else incident.lines.push({ t: event.t, id: `${event.seq}`, ...line });
+}
+
+function closeIncidentIfAvailable(state, event, incident) {
+  if (!incident || incident.availableAt || !['slots', 'ready', 'renewed'].includes(event.what) || unservedSlotCount(state)) return;
+  const wasDown = ['fault', 'silence'].includes(incident.kind) && (event.why === 'elected' || incident.failedRequestCount);
+  if (!wasDown) return;
+  incident.availableAt = event.t;
+  incident.lines.push({ t: event.t, id: `over${event.seq}`, isSummary: true });
+}
