@@ -112,12 +112,12 @@ def test_live_page_headline_reflects_client_request_results(browser: Browser) ->
     healthy_load = {"t": 9900, "seq": 9, "what": "load", "ok": 12, "refused": 0, "hear": "OK"}
     headlines = browser.evaluate(
         f"""(async () => {{
-          const [{{ fold, start }}, {{ headline }}] =
-            await Promise.all([import('/fold.js'), import('/headline.js')]);
-          const state = start();
+          const [{{ applyEvent, initialState }}, {{ headlineFor }}] =
+            await Promise.all([import('/state.js'), import('/headline.js')]);
+          const state = initialState();
           return [{json.dumps(events)}, [{json.dumps(healthy_load)}]].map(events => {{
-            events.forEach(event => fold(state, event));
-            return headline(state, '').text;
+            events.forEach(event => applyEvent(state, event));
+            return headlineFor(state, '').text;
           }});
         }})()"""
     )
@@ -146,11 +146,12 @@ def test_live_page_reports_blocked_plan_and_lost_keys(browser: Browser) -> None:
     events = [{"t": number, "seq": number, **e} for number, e in enumerate(SHARD_LOSS_EVENTS)]
     *headlines, lines = browser.evaluate(
         f"""(async () => {{
-          const [{{ fold, start }}, {{ headline }}] =
-            await Promise.all([import('/fold.js'), import('/headline.js')]);
-          const state = start();
-          const said = {json.dumps(events)}.map(event => (fold(state, event), headline(state, '')));
-          return [...said, state.tales[0].lines.map(line => line.text)];
+          const [{{ applyEvent, initialState }}, {{ headlineFor }}] =
+            await Promise.all([import('/state.js'), import('/headline.js')]);
+          const state = initialState();
+          const said = {json.dumps(events)}
+            .map(event => (applyEvent(state, event), headlineFor(state, '')));
+          return [...said, state.incidents[0].lines.map(line => line.text)];
         }})()"""
     )
     assert headlines[2]["text"] == "Node 1 has lost its disk. All keys are unavailable."

@@ -149,8 +149,7 @@ def _compare_all(
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    args = sys.argv[1:] if arguments is None else list(arguments)
-    options = _parse_args(args)
+    options = _parse_args(sys.argv[1:] if arguments is None else arguments)
     options.rounds = options.rounds or (3 if options.quick else 5)
     commands = [tuple(shlex.split(text)) for text in options.server] or [
         *(REDIS, *measure.installed_engines(), CLUSTRIO)
