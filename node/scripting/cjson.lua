@@ -43,68 +43,70 @@ local function encode_utf8(code_point)
         0x80 + floor(code_point / 4096) % 64, middle, low))
 end
 -- Decode a Unicode escape to UTF-8. Returns nil if the escape is invalid.
-local function read_unicode(text, pos)
-    local digits = match(text, '^\\u(%x%x%x%x)', pos)
+local function read_unicode(text, cursor)
+    local digits = match(text, '^\\u(%x%x%x%x)', cursor)
     local code_point = digits and tonumber(digits, 16)
-    if not code_point then return nil, pos end
-    if code_point < 0xd800 or code_point > 0xdfff then return encode_utf8(code_point), pos + 6 end
-    if code_point >= 0xdc00 then return nil, pos end
-    digits = match(text, '^\\u(%x%x%x%x)', pos + 6)
+    if not code_point then return nil, cursor end
+    if code_point < 0xd800 or code_point > 0xdfff then
+        return encode_utf8(code_point), cursor + 6
+    end
+    if code_point >= 0xdc00 then return nil, cursor end
+    digits = match(text, '^\\u(%x%x%x%x)', cursor + 6)
     local second = digits and tonumber(digits, 16)
-    if not second or second < 0xdc00 or second > 0xdfff then return nil, pos end
-    return encode_utf8((code_point - 0xd800) * 1024 + second - 0xdc00 + 0x10000), pos + 12
+    if not second or second < 0xdc00 or second > 0xdfff then return nil, cursor end
+    return encode_utf8((code_point - 0xd800) * 1024 + second - 0xdc00 + 0x10000), cursor + 12
 end
 -- Parse the rest of a string. On error, returns nil, the position and a message.
-local function read_string(text, pos)
-    local stop = find(text, '["\\]', pos)
-    if stop and byte(text, stop) == 34 then return sub(text, pos, stop - 1), stop + 1 end
+local function read_string(text, cursor)
+    local stop = find(text, '["\\]', cursor)
+    if stop and byte(text, stop) == 34 then return sub(text, cursor, stop - 1), stop + 1 end
     local parts, count = {}, 0
     while true do
         if not stop then return nil, #text + 1, 'unexpected end of string' end
         count = count + 1
-        parts[count] = sub(text, pos, stop - 1)
+        parts[count] = sub(text, cursor, stop - 1)
         if byte(text, stop) == 34 then return concat(parts), stop + 1 end
         local escape = sub(text, stop + 1, stop + 1)
         local part = UNESCAPED[escape]
         if part then
-            pos = stop + 2
+            cursor = stop + 2
         elseif escape == 'u' then
-            part, pos = read_unicode(text, stop)
+            part, cursor = read_unicode(text, stop)
             if not part then return nil, stop, 'invalid unicode escape code' end
         else
             return nil, stop, 'invalid escape code'
         end
         count = count + 1
         parts[count] = part
-        stop = find(text, '["\\]', pos)
+        stop = find(text, '["\\]', cursor)
     end
 end
 -- Return the last position of the prefix that `strtod` would consume.
-local function number_end(text, pos)
-    local start = pos
-    local _, stop = find(text, '^[+-]', pos)
-    if stop then pos = stop + 1 end
-    local token_text = lower(match(text, '^%a*', pos))
-    if sub(token_text, 1, 8) == 'infinity' then return pos + 7 end
-    if sub(token_text, 1, 3) == 'inf' then return pos + 2 end
+local function number_end(text, cursor)
+    local start = cursor
+    local _, stop = find(text, '^[+-]', cursor)
+    if stop then cursor = stop + 1 end
+    local token_text = lower(match(text, '^%a*', cursor))
+    if sub(token_text, 1, 8) == 'infinity' then return cursor + 7 end
+    if sub(token_text, 1, 3) == 'inf' then return cursor + 2 end
     if sub(token_text, 1, 3) == 'nan' then
-        _, stop = find(text, '^%([%w_]*%)', pos + 3)
-        return stop or pos + 2
+        _, stop = find(text, '^%([%w_]*%)', cursor + 3)
+        return stop or cursor + 2
     end
-    local whole, fraction = match(text, '^0[xX](%x*)%.?(%x*)', pos)
+    local whole, fraction = match(text, '^0[xX](%x*)%.?(%x*)', cursor)
     if whole and #whole + #fraction > 0 then
-        _, stop = find(text, '^0[xX]%x*%.?%x*', pos)
+        _, stop = find(text, '^0[xX]%x*%.?%x*', cursor)
         local _, exponent_stop = find(text, '^[pP][+-]?%d+', stop + 1)
         return exponent_stop or stop
     end
-    whole, fraction = match(text, '^(%d*)%.?(%d*)', pos)
+    whole, fraction = match(text, '^(%d*)%.?(%d*)', cursor)
     if #whole + #fraction == 0 then return start - 1 end
-    _, stop = find(text, '^%d*%.?%d*', pos)
+    _, stop = find(text, '^%d*%.?%d*', cursor)
     local _, exponent_stop = find(text, '^[eE][+-]?%d+', stop + 1)
     return exponent_stop or stop
 end
-local function is_nonstandard_number(text, pos)
-    local token_text = lower(sub(text, pos, pos + 4))
+local function is_nonstandard_number(text, cursor)
+    local token_text = lower(sub(text, cursor, cursor + 4))
     return find(token_text, '^%+') or find(token_text, '^%-?0[x%d]') or find(token_text, '^%-?inf')
         or find(token_text, '^%-?nan')
 end
@@ -220,131 +222,132 @@ function new()
         return (concat(out))
     end
 
-    local function fail_token(text, pos, expected, found)
+    local function fail_token(text, cursor, expected, found)
         if not found then
-            local first = sub(text, pos, pos)
+            local first = sub(text, cursor, cursor)
             found = TOKENS[first]
             if not found then
                 found = 'invalid token'
                 local literal = LITERALS[first]
                 if first == '"' then
-                    local value, position, problem = read_string(text, pos + 1)
+                    local value, position, problem = read_string(text, cursor + 1)
                     found = problem or 'T_STRING'
-                    if problem then pos = position end
-                elseif literal and sub(text, pos, pos + #literal[1] - 1) == literal[1] then
+                    if problem then cursor = position end
+                elseif literal and sub(text, cursor, cursor + #literal[1] - 1) == literal[1] then
                     found = first == 'n' and 'T_NULL' or 'T_BOOLEAN'
-                elseif find(first, '[%d-]') or (decode_invalid and is_nonstandard_number(text, pos)
+                elseif find(first, '[%d-]')
+                    or (decode_invalid and is_nonstandard_number(text, cursor)
                         and find(first, '[+iInN]')) then
                     found = 'T_NUMBER'
-                    if (not decode_invalid and is_nonstandard_number(text, pos))
-                            or number_end(text, pos) < pos then
+                    if (not decode_invalid and is_nonstandard_number(text, cursor))
+                            or number_end(text, cursor) < cursor then
                         found = 'invalid number'
                     end
                 end
             end
         end
-        raise('Expected ' .. expected .. ' but found ' .. found .. ' at character ' .. pos)
+        raise('Expected ' .. expected .. ' but found ' .. found .. ' at character ' .. cursor)
     end
-    local function skip_whitespace(text, pos)
-        local code = byte(text, pos)
-        if code and code > 32 then return pos end
-        return (find(text, '[^ \t\r\n]', pos)) or #text + 1
+    local function skip_whitespace(text, cursor)
+        local code = byte(text, cursor)
+        if code and code > 32 then return cursor end
+        return (find(text, '[^ \t\r\n]', cursor)) or #text + 1
     end
-    local function descend(depth, pos, slots)
+    local function descend(depth, cursor, slots)
         if depth > decode_max_depth or slots > STACK_SLOTS_MAX then
-            raise('Found too many nested data structures (' .. depth .. ') at character ' .. pos)
+            raise('Found too many nested data structures (' .. depth .. ') at character ' .. cursor)
         end
     end
     local decode_value
-    local function decode_object(text, pos, depth, slots)
-        descend(depth, pos, slots + 3)
+    local function decode_object(text, cursor, depth, slots)
+        descend(depth, cursor, slots + 3)
         local object = {}
-        pos = skip_whitespace(text, pos + 1)
-        if byte(text, pos) == 125 then return object, pos + 1 end
+        cursor = skip_whitespace(text, cursor + 1)
+        if byte(text, cursor) == 125 then return object, cursor + 1 end
         while true do
             -- Fast path: match a key without escapes and its colon in one go. Other keys and errors
             -- are handled step by step.
-            local _, stop, key = find(text, '^"([^"\\]*)"[ \t\r\n]*:[ \t\r\n]*', pos)
+            local _, stop, key = find(text, '^"([^"\\]*)"[ \t\r\n]*:[ \t\r\n]*', cursor)
             if key then
-                pos = stop + 1
+                cursor = stop + 1
             else
                 local problem
-                if byte(text, pos) ~= 34 then fail_token(text, pos, 'object key string') end
-                key, stop, problem = read_string(text, pos + 1)
+                if byte(text, cursor) ~= 34 then fail_token(text, cursor, 'object key string') end
+                key, stop, problem = read_string(text, cursor + 1)
                 if not key then fail_token(text, stop, 'object key string', problem) end
-                pos = skip_whitespace(text, stop)
-                if byte(text, pos) ~= 58 then fail_token(text, pos, 'colon') end
-                pos = skip_whitespace(text, pos + 1)
+                cursor = skip_whitespace(text, stop)
+                if byte(text, cursor) ~= 58 then fail_token(text, cursor, 'colon') end
+                cursor = skip_whitespace(text, cursor + 1)
             end
-            object[key], pos = decode_value(text, pos, depth, slots + 2)
-            pos = skip_whitespace(text, pos)
-            local last = byte(text, pos)
-            if last == 125 then return object, pos + 1 end
-            if last ~= 44 then fail_token(text, pos, 'comma or object end') end
-            pos = skip_whitespace(text, pos + 1)
+            object[key], cursor = decode_value(text, cursor, depth, slots + 2)
+            cursor = skip_whitespace(text, cursor)
+            local last = byte(text, cursor)
+            if last == 125 then return object, cursor + 1 end
+            if last ~= 44 then fail_token(text, cursor, 'comma or object end') end
+            cursor = skip_whitespace(text, cursor + 1)
         end
     end
-    local function decode_array(text, pos, depth, slots)
-        descend(depth, pos, slots + 2)
+    local function decode_array(text, cursor, depth, slots)
+        descend(depth, cursor, slots + 2)
         local array, count = {}, 0
         if marks_arrays then setmetatable(array, {__is_cjson_array = true}) end
-        pos = skip_whitespace(text, pos + 1)
-        if byte(text, pos) == 93 then return array, pos + 1 end
+        cursor = skip_whitespace(text, cursor + 1)
+        if byte(text, cursor) == 93 then return array, cursor + 1 end
         while true do
             count = count + 1
-            array[count], pos = decode_value(text, pos, depth, slots + 1)
-            pos = skip_whitespace(text, pos)
-            local last = byte(text, pos)
-            if last == 93 then return array, pos + 1 end
-            if last ~= 44 then fail_token(text, pos, 'comma or array end') end
-            pos = skip_whitespace(text, pos + 1)
+            array[count], cursor = decode_value(text, cursor, depth, slots + 1)
+            cursor = skip_whitespace(text, cursor)
+            local last = byte(text, cursor)
+            if last == 93 then return array, cursor + 1 end
+            if last ~= 44 then fail_token(text, cursor, 'comma or array end') end
+            cursor = skip_whitespace(text, cursor + 1)
         end
     end
-    local function decode_number(text, pos)
-        local _, stop = find(text, '^%-?%d+%.?%d*[eE]?[+-]?%d*', pos)
+    local function decode_number(text, cursor)
+        local _, stop = find(text, '^%-?%d+%.?%d*[eE]?[+-]?%d*', cursor)
         if stop and decode_invalid and not find(text, '^[xX]', stop + 1) then
-            local number = tonumber(sub(text, pos, stop))
+            local number = tonumber(sub(text, cursor, stop))
             if number then return number, stop + 1 end
         end
-        if not decode_invalid and is_nonstandard_number(text, pos) then
-            fail_token(text, pos, 'value', 'invalid number')
+        if not decode_invalid and is_nonstandard_number(text, cursor) then
+            fail_token(text, cursor, 'value', 'invalid number')
         end
-        stop = number_end(text, pos)
-        if stop < pos then fail_token(text, pos, 'value', 'invalid number') end
-        return tonumber(sub(text, pos, stop)), stop + 1
+        stop = number_end(text, cursor)
+        if stop < cursor then fail_token(text, cursor, 'value', 'invalid number') end
+        return tonumber(sub(text, cursor, stop)), stop + 1
     end
-    function decode_value(text, pos, depth, slots)
-        local code = byte(text, pos)
+    function decode_value(text, cursor, depth, slots)
+        local code = byte(text, cursor)
         local value, stop, problem
         if code == 34 then
-            value, stop, problem = read_string(text, pos + 1)
+            value, stop, problem = read_string(text, cursor + 1)
             if problem then fail_token(text, stop, 'value', problem) end
             return value, stop
         elseif code == 123 then
-            value, stop = decode_object(text, pos, depth + 1, slots)
+            value, stop = decode_object(text, cursor, depth + 1, slots)
             return value, stop
         elseif code == 91 then
-            value, stop = decode_array(text, pos, depth + 1, slots)
+            value, stop = decode_array(text, cursor, depth + 1, slots)
             return value, stop
         elseif code and (code == 45 or (code >= 48 and code <= 57)) then
-            value, stop = decode_number(text, pos)
+            value, stop = decode_number(text, cursor)
             return value, stop
         end
-        local first = sub(text, pos, pos)
+        local first = sub(text, cursor, cursor)
         local literal = LITERALS[first]
-        if literal and sub(text, pos, pos + #literal[1] - 1) == literal[1] then
-            return literal[2], pos + #literal[1]
+        if literal and sub(text, cursor, cursor + #literal[1] - 1) == literal[1] then
+            return literal[2], cursor + #literal[1]
         end
-        if decode_invalid and find(first, '[+iInN]') and is_nonstandard_number(text, pos) then
-            value, stop = decode_number(text, pos)
+        if decode_invalid and find(first, '[+iInN]') and is_nonstandard_number(text, cursor) then
+            value, stop = decode_number(text, cursor)
             return value, stop
         end
-        fail_token(text, pos, 'value')
+        fail_token(text, cursor, 'value')
     end
     local function decode_text(text)
-        local value, pos = decode_value(text, skip_whitespace(text, 1), 0, 1)
-        pos = skip_whitespace(text, pos)
-        if pos <= #text then fail_token(text, pos, 'the end') end
+        local value, cursor = decode_value(text, skip_whitespace(text, 1), 0, 1)
+        cursor = skip_whitespace(text, cursor)
+        if cursor <= #text then fail_token(text, cursor, 'the end') end
         return value
     end
     function cjson.decode(...)

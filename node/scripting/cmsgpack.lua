@@ -107,132 +107,134 @@ function cmsgpack.pack(...)
     return (concat(out))
 end
 
-local function require_bytes(data, pos, size)
-    if #data - pos + 1 < size then raise('Missing bytes in input.') end
+local function require_bytes(data, cursor, size)
+    if #data - cursor + 1 < size then raise('Missing bytes in input.') end
 end
-local function read_uint16(data, pos)
-    local a, b = byte(data, pos, pos + 1)
+local function read_uint16(data, cursor)
+    local a, b = byte(data, cursor, cursor + 1)
     return a * 256 + b
 end
-local function read_uint32(data, pos)
-    local a, b, c, d = byte(data, pos, pos + 3)
+local function read_uint32(data, cursor)
+    local a, b, c, d = byte(data, cursor, cursor + 3)
     return ((a * 256 + b) * 256 + c) * 256 + d
 end
 local unpack_value
-local function unpack_array(data, pos, count, slots)
+local function unpack_array(data, cursor, count, slots)
     local items = {}
     if slots + 2 > STACK_SLOTS_MAX then
         raise('stack overflow (in function mp_decode_to_lua_array)')
     end
-    for i = 1, count do items[i], pos = unpack_value(data, pos, slots + 2) end
-    return items, pos
+    for i = 1, count do items[i], cursor = unpack_value(data, cursor, slots + 2) end
+    return items, cursor
 end
-local function unpack_map(data, pos, count, slots)
+local function unpack_map(data, cursor, count, slots)
     local map = {}
     for _ = 1, count do
         local key, value
-        key, pos = unpack_value(data, pos, slots + 1)
-        value, pos = unpack_value(data, pos, slots + 2)
+        key, cursor = unpack_value(data, cursor, slots + 1)
+        value, cursor = unpack_value(data, cursor, slots + 2)
         if key == nil then error('table index is nil', 0) end
         if key ~= key then error('table index is NaN', 0) end
         map[key] = value
     end
-    return map, pos
+    return map, cursor
 end
 local readers = {}
-readers[0xcc] = function(data, pos)
-    require_bytes(data, pos, 2)
-    return byte(data, pos + 1), pos + 2
+readers[0xcc] = function(data, cursor)
+    require_bytes(data, cursor, 2)
+    return byte(data, cursor + 1), cursor + 2
 end
-readers[0xcd] = function(data, pos)
-    require_bytes(data, pos, 3)
-    return read_uint16(data, pos + 1), pos + 3
+readers[0xcd] = function(data, cursor)
+    require_bytes(data, cursor, 3)
+    return read_uint16(data, cursor + 1), cursor + 3
 end
-readers[0xce] = function(data, pos)
-    require_bytes(data, pos, 5)
-    return read_uint32(data, pos + 1), pos + 5
+readers[0xce] = function(data, cursor)
+    require_bytes(data, cursor, 5)
+    return read_uint32(data, cursor + 1), cursor + 5
 end
-readers[0xd0] = function(data, pos)
-    require_bytes(data, pos, 2)
-    local n = byte(data, pos + 1)
-    return n >= 128 and n - 256 or n, pos + 2
+readers[0xd0] = function(data, cursor)
+    require_bytes(data, cursor, 2)
+    local n = byte(data, cursor + 1)
+    return n >= 128 and n - 256 or n, cursor + 2
 end
-readers[0xd1] = function(data, pos)
-    require_bytes(data, pos, 3)
-    local n = read_uint16(data, pos + 1)
-    return n >= 32768 and n - TWO_16 or n, pos + 3
+readers[0xd1] = function(data, cursor)
+    require_bytes(data, cursor, 3)
+    local n = read_uint16(data, cursor + 1)
+    return n >= 32768 and n - TWO_16 or n, cursor + 3
 end
-readers[0xd2] = function(data, pos)
-    require_bytes(data, pos, 5)
-    local n = read_uint32(data, pos + 1)
-    return n >= 2147483648 and n - TWO_32 or n, pos + 5
+readers[0xd2] = function(data, cursor)
+    require_bytes(data, cursor, 5)
+    local n = read_uint32(data, cursor + 1)
+    return n >= 2147483648 and n - TWO_32 or n, cursor + 5
 end
-readers[0xd3] = function(data, pos)
-    require_bytes(data, pos, 9)
-    local high, low = read_uint32(data, pos + 1), read_uint32(data, pos + 5)
+readers[0xd3] = function(data, cursor)
+    require_bytes(data, cursor, 9)
+    local high, low = read_uint32(data, cursor + 1), read_uint32(data, cursor + 5)
     if high >= 2147483648 then high = high - TWO_32 end
-    return high * TWO_32 + low, pos + 9
+    return high * TWO_32 + low, cursor + 9
 end
 -- Unsigned 64-bit integers are decoded as signed, for compatibility with lua-cmsgpack.
 readers[0xcf] = readers[0xd3]
-readers[0xc0] = function(_, pos) return nil, pos + 1 end
-readers[0xc2] = function(_, pos) return false, pos + 1 end
-readers[0xc3] = function(_, pos) return true, pos + 1 end
-readers[0xca] = function(data, pos)
-    require_bytes(data, pos, 5)
-    return float_from_bits(read_uint32(data, pos + 1)), pos + 5
+readers[0xc0] = function(_, cursor) return nil, cursor + 1 end
+readers[0xc2] = function(_, cursor) return false, cursor + 1 end
+readers[0xc3] = function(_, cursor) return true, cursor + 1 end
+readers[0xca] = function(data, cursor)
+    require_bytes(data, cursor, 5)
+    return float_from_bits(read_uint32(data, cursor + 1)), cursor + 5
 end
-readers[0xcb] = function(data, pos)
-    require_bytes(data, pos, 9)
-    return double_from_bits(read_uint32(data, pos + 1), read_uint32(data, pos + 5)), pos + 9
+readers[0xcb] = function(data, cursor)
+    require_bytes(data, cursor, 9)
+    return double_from_bits(read_uint32(data, cursor + 1), read_uint32(data, cursor + 5)),
+        cursor + 9
 end
 local function string_reader(header_size, size_of)
-    return function(data, pos)
-        require_bytes(data, pos, header_size)
-        local size = size_of(data, pos + 1)
-        require_bytes(data, pos, header_size + size)
-        return sub(data, pos + header_size, pos + header_size + size - 1), pos + header_size + size
+    return function(data, cursor)
+        require_bytes(data, cursor, header_size)
+        local size = size_of(data, cursor + 1)
+        require_bytes(data, cursor, header_size + size)
+        return sub(data, cursor + header_size, cursor + header_size + size - 1),
+            cursor + header_size + size
     end
 end
 readers[0xd9] = string_reader(2, byte)
 readers[0xda] = string_reader(3, read_uint16)
 readers[0xdb] = string_reader(5, read_uint32)
 local function table_reader(header_size, size_of, read)
-    return function(data, pos, slots)
-        require_bytes(data, pos, header_size)
+    return function(data, cursor, slots)
+        require_bytes(data, cursor, header_size)
         local items
-        items, pos = read(data, pos + header_size, size_of(data, pos + 1), slots)
-        return items, pos
+        items, cursor = read(data, cursor + header_size, size_of(data, cursor + 1), slots)
+        return items, cursor
     end
 end
 readers[0xdc] = table_reader(3, read_uint16, unpack_array)
 readers[0xdd] = table_reader(5, read_uint32, unpack_array)
 readers[0xde] = table_reader(3, read_uint16, unpack_map)
 readers[0xdf] = table_reader(5, read_uint32, unpack_map)
-function unpack_value(data, pos, slots)
-    local kind = byte(data, pos)
+function unpack_value(data, cursor, slots)
+    local kind = byte(data, cursor)
     if not kind then raise('Missing bytes in input.') end
     if slots + 1 > STACK_SLOTS_MAX then
         raise('stack overflow (too many return values at once; '
             .. 'use unpack_one or unpack_limit instead.)')
     end
-    if kind < 0x80 then return kind, pos + 1 end
-    if kind >= 0xe0 then return kind - 256, pos + 1 end
+    if kind < 0x80 then return kind, cursor + 1 end
+    if kind >= 0xe0 then return kind - 256, cursor + 1 end
     local read, value = readers[kind], nil
     if read then
-        value, pos = read(data, pos, slots)
+        value, cursor = read(data, cursor, slots)
     elseif kind >= 0xc0 then
         raise('Bad data format in input.')
     elseif kind >= 0xa0 then
         local size = kind - 0xa0
-        require_bytes(data, pos, 1 + size)
-        value, pos = sub(data, pos + 1, pos + size), pos + 1 + size
+        require_bytes(data, cursor, 1 + size)
+        value, cursor = sub(data, cursor + 1, cursor + size), cursor + 1 + size
     elseif kind >= 0x90 then
-        value, pos = unpack_array(data, pos + 1, kind - 0x90, slots)
+        value, cursor = unpack_array(data, cursor + 1, kind - 0x90, slots)
     else
-        value, pos = unpack_map(data, pos + 1, kind - 0x80, slots)
+        value, cursor = unpack_map(data, cursor + 1, kind - 0x80, slots)
     end
-    return value, pos
+    return value, cursor
 end
 
 local function to_int32(n)
@@ -248,19 +250,19 @@ local function unpack_all(data, limit, offset, slots)
     end
     local is_all = limit == 0 and offset == 0
     if is_all then limit = INT_MAX end
-    local results, found, pos = {}, 0, offset + 1
+    local results, found, cursor = {}, 0, offset + 1
     local first = is_all and 0 or 1
-    while pos <= #data and found < limit do
-        local ok, value, stop = pcall(unpack_value, data, pos, slots + found)
+    while cursor <= #data and found < limit do
+        local ok, value, stop = pcall(unpack_value, data, cursor, slots + found)
         if not ok then rethrow_at_caller(value) end
-        found, pos = found + 1, stop
+        found, cursor = found + 1, stop
         results[first + found] = value
     end
     if not is_all then
         if slots + found + 1 > STACK_SLOTS_MAX then
             fail('stack overflow (in function mp_unpack_full)')
         end
-        results[1] = pos > #data and -1 or pos - 1
+        results[1] = cursor > #data and -1 or cursor - 1
     end
     return results, first + found
 end

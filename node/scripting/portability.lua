@@ -141,22 +141,22 @@ if differs(find('\192\201\224\233', '%a'), nil) then
 
     -- Return a pattern with ranges instead of classes. A malformed pattern stays malformed.
     local function without_classes(pattern)
-        local parts, pos, set_start = {}, 1, nil
-        while pos <= #pattern do
-            local part = match(pattern, '^%%.', pos) or sub(pattern, pos, pos)
+        local parts, cursor, set_start = {}, 1, nil
+        while cursor <= #pattern do
+            local part = match(pattern, '^%%.', cursor) or sub(pattern, cursor, cursor)
             if not set_start then
-                part = match(pattern, '^%%b..', pos) or match(pattern, '^%[%^?', pos) or part
-                if sub(part, 1, 1) == '[' then set_start = pos + #part end
+                part = match(pattern, '^%%b..', cursor) or match(pattern, '^%[%^?', cursor) or part
+                if sub(part, 1, 1) == '[' then set_start = cursor + #part end
                 parts[#parts + 1] = RANGES[part] and '[' .. RANGES[part] .. ']' or part
-            elseif part == ']' and pos > set_start then
+            elseif part == ']' and cursor > set_start then
                 parts[#parts + 1], set_start = part, nil
             else
                 -- If a range ends with "%", the next character isn't a class.
-                part = #part == 1 and (match(pattern, '^.%-%%.', pos)
-                    or match(pattern, '^.%-[^%]]', pos)) or part
+                part = #part == 1 and (match(pattern, '^.%-%%.', cursor)
+                    or match(pattern, '^.%-[^%]]', cursor)) or part
                 parts[#parts + 1] = RANGES[part] or part
             end
-            pos = pos + #part
+            cursor = cursor + #part
         end
         return concat(parts)
     end

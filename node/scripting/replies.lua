@@ -8,65 +8,66 @@ local ALREADY_COUNTED_FIELD = 'ignore_error_stats_update'
 
 -- Decoding: command replies to Lua values.
 local decode
-local function decode_items(raw, pos, count)
+local function decode_items(raw, cursor, count)
     local items = {}
     for i = 1, count do
-        local size, start = match(raw, '^%$(%d+)\r\n()', pos)
+        local size, start = match(raw, '^%$(%d+)\r\n()', cursor)
         if size then
-            pos = start + size
-            items[i] = sub(raw, start, pos - 1)
-            pos = pos + 2
+            cursor = start + size
+            items[i] = sub(raw, start, cursor - 1)
+            cursor = cursor + 2
         else
-            items[i], pos = decode(raw, pos)
+            items[i], cursor = decode(raw, cursor)
         end
     end
-    return items, pos
+    return items, cursor
 end
-function decode(raw, pos)
+function decode(raw, cursor)
     local kind, line
-    kind, line, pos = match(raw, '^(.)([^\r]*)\r\n()', pos)
+    kind, line, cursor = match(raw, '^(.)([^\r]*)\r\n()', cursor)
     if kind == '$' then
         local size = tonumber(line)
-        if size < 0 then return false, pos end
-        return sub(raw, pos, pos + size - 1), pos + size + 2
-    elseif kind == ':' then return tonumber(line), pos
-    elseif kind == '+' then return {ok = line}, pos
-    elseif kind == '-' then return {err = line, [ALREADY_COUNTED_FIELD] = true}, pos
+        if size < 0 then return false, cursor end
+        return sub(raw, cursor, cursor + size - 1), cursor + size + 2
+    elseif kind == ':' then return tonumber(line), cursor
+    elseif kind == '+' then return {ok = line}, cursor
+    elseif kind == '-' then return {err = line, [ALREADY_COUNTED_FIELD] = true}, cursor
     elseif kind == '*' then
         local count = tonumber(line)
-        if count < 0 then return false, pos end
-        return decode_items(raw, pos, count)
-    elseif kind == '_' then return nil, pos
-    elseif kind == '#' then return line == 't', pos
+        if count < 0 then return false, cursor end
+        return decode_items(raw, cursor, count)
+    elseif kind == '_' then return nil, cursor
+    elseif kind == '#' then return line == 't', cursor
     elseif kind == ',' then
         local n = line == 'inf' and 1/0 or line == '-inf' and -1/0 or tonumber(line) or 0/0
-        return {double = n}, pos
-    elseif kind == '(' then return {big_number = line}, pos
+        return {double = n}, cursor
+    elseif kind == '(' then return {big_number = line}, cursor
     elseif kind == '=' then
         local size = tonumber(line)
-        local text = sub(raw, pos, pos + size - 1)
-        return {verbatim_string = {format = sub(text, 1, 3), string = sub(text, 5)}}, pos + size + 2
+        local text = sub(raw, cursor, cursor + size - 1)
+        return {verbatim_string = {format = sub(text, 1, 3), string = sub(text, 5)}},
+            cursor + size + 2
     elseif kind == '%' then
         local map = {}
         for _ = 1, tonumber(line) do
             local k, v
-            k, pos = decode(raw, pos)
-            v, pos = decode(raw, pos)
+            k, cursor = decode(raw, cursor)
+            v, cursor = decode(raw, cursor)
             if k ~= nil then map[k] = v end
         end
-        return {map = map}, pos
+        return {map = map}, cursor
     elseif kind == '|' then
         -- Skip the RESP3 attributes that precede the reply.
-        for _ = 1, 2 * tonumber(line) do line, pos = decode(raw, pos) end
-        return decode(raw, pos)
+        for _ = 1, 2 * tonumber(line) do line, cursor = decode(raw, cursor) end
+        return decode(raw, cursor)
     end
     local set = {}
     for _ = 1, tonumber(line) do
         local k
-        k, pos = decode(raw, pos)
+        k, cursor = decode(raw, cursor)
         if k ~= nil then set[k] = true end
     end
-    return {set = set}, pos
+    return {set = set}, cursor
 end
 
 local function replace_newlines(text) return (gsub(text, '[\r\n]', ' ')) end

@@ -17,48 +17,48 @@ local IS_INTEGER = {b = true, B = true, h = true, H = true, l = true, L = true, 
 local IS_SIGNED = {b = true, h = true, l = true, i = true}
 
 -- Parse an optional number in the format string. Returns the number and the next position.
-local function read_count(text, pos, default)
-    local digits = match(text, '^%d+', pos)
-    if not digits then return default, pos end
+local function read_count(text, cursor, default)
+    local digits = match(text, '^%d+', cursor)
+    if not digits then return default, cursor end
     if #(match(digits, '[^0].*$') or '') > 10 then fail('integral size overflow') end
     local count = tonumber(digits)
     if count > INT_MAX then fail('integral size overflow') end
-    return count, pos + #digits
+    return count, cursor + #digits
 end
-local function option_size(option, text, pos)
+local function option_size(option, text, cursor)
     local size = NUMBER_SIZES[option]
-    if size then return size, pos end
+    if size then return size, cursor end
     if option == 'c' then
-        size, pos = read_count(text, pos, 1)
-        return size, pos
+        size, cursor = read_count(text, cursor, 1)
+        return size, cursor
     end
     if option == 'i' or option == 'I' then
-        size, pos = read_count(text, pos, 4)
+        size, cursor = read_count(text, cursor, 4)
         if size > 32 then fail('integral size ' .. size .. ' is larger than limit of 32') end
-        return size, pos
+        return size, cursor
     end
-    return 0, pos
+    return 0, cursor
 end
-local function padding(pos, state, option, size)
+local function padding(cursor, state, option, size)
     if size == 0 or option == 'c' then return 0 end
     if size > state.align then size = state.align end
     if size == 1 then return 0 end
-    return (support.bitwise_and(size - support.bitwise_and(pos % TWO_32, size - 1), size - 1))
+    return (support.bitwise_and(size - support.bitwise_and(cursor % TWO_32, size - 1), size - 1))
 end
-local function apply_control_option(option, text, pos, state)
-    if option == ' ' then return pos end
+local function apply_control_option(option, text, cursor, state)
+    if option == ' ' then return cursor end
     if option == '>' or option == '<' then
         state.is_big_endian = option == '>'
-        return pos
+        return cursor
     end
     if option ~= '!' then fail_argument(1, "invalid format option '" .. option .. "'") end
     local align
-    align, pos = read_count(text, pos, 8)
+    align, cursor = read_count(text, cursor, 8)
     local power = align
     while power > 1 and power % 2 == 0 do power = power / 2 end
     if power ~= 1 then fail('alignment ' .. align .. ' is not a power of 2') end
     state.align = align
-    return pos
+    return cursor
 end
 local function check_format(count, value)
     return (match(check_string(1, count, value), '^%Z*'))
@@ -95,13 +95,13 @@ function struct.pack(...)
     local count = select('#', ...)
     local text = check_format(count, (...))
     local state = {is_big_endian = false, align = 1}
-    local out, total, pos, argument = {}, 0, 1, 2
+    local out, total, cursor, argument = {}, 0, 1, 2
     -- Count an extra nil after the arguments, so that errors report the first missing argument as
     -- nil.
     count = count + 1
-    while pos <= #text do
-        local option, size = sub(text, pos, pos)
-        size, pos = option_size(option, text, pos + 1)
+    while cursor <= #text do
+        local option, size = sub(text, cursor, cursor)
+        size, cursor = option_size(option, text, cursor + 1)
         local gap = padding(total, state, option, size)
         if gap > 0 then out[#out + 1] = rep('\0', gap) end
         total = total + gap
@@ -130,28 +130,28 @@ function struct.pack(...)
                 size = size + 1
             end
         else
-            pos = apply_control_option(option, text, pos, state)
+            cursor = apply_control_option(option, text, cursor, state)
         end
         total = total + size
     end
     return (concat(out))
 end
 
-local function read_uint32_pair(data, pos, size, is_big_endian)
+local function read_uint32_pair(data, cursor, size, is_big_endian)
     if size == 8 then
-        local a, b, c, d, e, f, g, h = byte(data, pos, pos + 7)
+        local a, b, c, d, e, f, g, h = byte(data, cursor, cursor + 7)
         if is_big_endian then a, b, c, d, e, f, g, h = h, g, f, e, d, c, b, a end
         return ((h * 256 + g) * 256 + f) * 256 + e, ((d * 256 + c) * 256 + b) * 256 + a
     elseif size == 4 then
-        local a, b, c, d = byte(data, pos, pos + 3)
+        local a, b, c, d = byte(data, cursor, cursor + 3)
         if is_big_endian then a, b, c, d = d, c, b, a end
         return 0, ((d * 256 + c) * 256 + b) * 256 + a
     elseif size == 1 then
-        return 0, (byte(data, pos))
+        return 0, (byte(data, cursor))
     end
     local high, low = 0, 0
-    local first, last, step = pos + size - 1, pos, -1
-    if is_big_endian then first, last, step = pos, pos + size - 1, 1 end
+    local first, last, step = cursor + size - 1, cursor, -1
+    if is_big_endian then first, last, step = cursor, cursor + size - 1, 1 end
     for i = first, last, step do
         local top = floor(low / 16777216)
         high = high % 16777216 * 256 + top
@@ -159,8 +159,8 @@ local function read_uint32_pair(data, pos, size, is_big_endian)
     end
     return high, low
 end
-local function read_integer(data, pos, size, is_big_endian, is_signed)
-    local high, low = read_uint32_pair(data, pos, size, is_big_endian)
+local function read_integer(data, cursor, size, is_big_endian, is_signed)
+    local high, low = read_uint32_pair(data, cursor, size, is_big_endian)
     if is_signed then
         local power = (size * 8 - 1) % 64
         if power >= 32 then
@@ -179,15 +179,15 @@ function struct.unpack(...)
     local position = support.optional_integer(3, count, start, 1) - 1
     if position == -1 then fail_argument(3, 'offset must be 1 or greater') end
     local state = {is_big_endian = false, align = 1}
-    local results, found, pos = {}, 0, 1
+    local results, found, cursor = {}, 0, 1
     local function require_bytes(size)
         if position < 0 or size > #data - position then
             fail_argument(2, 'data string too short')
         end
     end
-    while pos <= #text do
-        local option, size = sub(text, pos, pos)
-        size, pos = option_size(option, text, pos + 1)
+    while cursor <= #text do
+        local option, size = sub(text, cursor, cursor)
+        size, cursor = option_size(option, text, cursor + 1)
         position = position + padding(position, state, option, size)
         require_bytes(size)
         if found + 4 > support.STACK_SLOTS_MAX then fail('stack overflow (too many results)') end
@@ -225,7 +225,7 @@ function struct.unpack(...)
             results[found] = sub(data, position + 1, stop - 1)
             size = stop - position
         elseif option ~= 'x' then
-            pos = apply_control_option(option, text, pos, state)
+            cursor = apply_control_option(option, text, cursor, state)
         end
         position = position + size
     end
@@ -236,14 +236,16 @@ end
 function struct.size(...)
     local text = check_format(select('#', ...), (...))
     local state = {is_big_endian = false, align = 1}
-    local total, pos = 0, 1
-    while pos <= #text do
-        local option, size = sub(text, pos, pos)
-        size, pos = option_size(option, text, pos + 1)
+    local total, cursor = 0, 1
+    while cursor <= #text do
+        local option, size = sub(text, cursor, cursor)
+        size, cursor = option_size(option, text, cursor + 1)
         total = total + padding(total, state, option, size)
         if option == 's' then fail_argument(1, "option 's' has no fixed size") end
         if option == 'c' and size == 0 then fail_argument(1, "option 'c0' has no fixed size") end
-        if not find(option, '%w') then pos = apply_control_option(option, text, pos, state) end
+        if not find(option, '%w') then
+            cursor = apply_control_option(option, text, cursor, state)
+        end
         total = total + size
     end
     return total
