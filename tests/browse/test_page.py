@@ -14,8 +14,8 @@ from clustrio.tools.browse.view import DataView
 from clustrio.tools.common.wire import LocalConnection
 from clustrio.tools.dev.browser import CHROMIUM, Browser
 from clustrio.tools.dev.docs.check import ACCESSIBILITY_CHECK_SCRIPT, AXE_PACKAGE
+from clustrio.tools.dev.docs.simulator.build import fetch_npm_package
 from clustrio.tools.laboratory.control.port import ControlPort
-from clustrio.tools.laboratory.page.build import fetch_npm_package
 from clustrio.tools.local.cluster import LocalCluster
 from clustrio.tools.local.errors import LocalServerError
 from clustrio.tools.local.internal_options import InternalOptions
@@ -148,8 +148,8 @@ def test_data_browser_console_autocompletes_and_blocks_writes_while_locked(
     wait_for_text(page, "#replies", f'"{XSS_PAYLOAD}"')
     # A script in the page has the token, but no more rights than the page shows.
     forged = page.evaluate(
-        "import('./server.js').then(({ ask }) => "
-        "ask('change', { command: ['HSET', 'hash', 'name', 'Eve'], if: [], version: '' }))"
+        "import('./api.js').then(({ callApi }) => "
+        "callApi('change', { command: ['HSET', 'hash', 'name', 'Eve'], if: [], version: '' }))"
     )
     assert forged["is_locked"]
     assert client.call("HGET", "hash", "name") == b"Ada"
