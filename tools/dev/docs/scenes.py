@@ -5,7 +5,7 @@ import re
 from collections.abc import Mapping
 from typing import Final
 
-from ...laboratory.page.build import record_scene
+from .simulator.build import record_scene
 
 #: For each scene: the simulator's link parameters and the caption.
 _SCENES: Final[Mapping[str, tuple[str, str]]] = {
@@ -49,4 +49,4 @@ def failover_steps_script() -> str:
             raise SystemExit(
                 f"docs/assets/failover.js cannot draw this failover: {steps[killed_node]}"
             )
-    return f"const RUNS = {json.dumps(steps)};\n"
+    return f"const FAILOVER_EVENTS = {json.dumps(steps)};\n"
